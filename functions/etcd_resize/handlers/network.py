@@ -39,6 +39,7 @@ from etcd_resize.errors import (
     Forbidden,
     Missing,
     Refused,
+    Unavailable,
     describe_bug,
 )
 from etcd_resize.model.dns import MemberNames
@@ -261,7 +262,9 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     if request["RequestType"] == "Delete":
         return ResourceResponse(physical_id or NEW_STACK_ID)
     if properties["HostedZoneId"] and properties["Domain"] and not properties["ExistingEndpoints"].strip():
-        _check_domain_available(properties["HostedZoneId"], properties["Domain"], properties["Provider"])
+        _check_domain_available(
+            properties["HostedZoneId"], properties["Domain"], properties["Provider"], is_new=not physical_id
+        )
     _check_new_subnets_reach_s3(request)
     markers = properties["Markers"]
     if not physical_id:
@@ -294,17 +297,20 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     )
 
 
-def _check_domain_available(zone: str, domain: str, provider: str) -> None:
+def _check_domain_available(zone: str, domain: str, provider: str, *, is_new: bool) -> None:
     """Raise Refused if the domain has DNS records of another cluster and none of this cluster.
 
     The clients of the other cluster would connect to this one. If this cluster has records there too, nothing is
-    refused, because the event may be a rollback. The check is skipped if AWS denies the lookup.
+    refused, because the event may be a rollback. The check is skipped if AWS denies the lookup. An outage skips it only
+    in an update, which may be a rollback, too.
     """
     interfaces = NetworkInterfaces()
     try:
         members = retry_while_refused(lambda: HostedZone(zone).list_member_names_by_address(domain))
         providers = retry_while_refused(lambda: interfaces.find_provider_function_arns(members))
     except Refused as reason:  # The service role of an earlier release forbids the call.
+        if is_new and isinstance(reason, Unavailable):
+            raise reason.with_context("it is unknown whether another cluster uses the domain") from reason
         logger.warning("cannot check whether another cluster uses the domain: %s", reason)
         return
     if providers and provider not in providers:

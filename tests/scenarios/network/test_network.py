@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Refused, Unavailable
 from etcd_resize.handlers import network
 from etcd_resize.model.records import RecoveryRecord, State
 from etcd_resize.resources.settings.user_data import find_internet_dependency
@@ -269,6 +269,19 @@ def test_negative_ttl_is_limited_only_in_the_stacks_own_zone_and_a_denial_is_onl
         assert network.handle_zone_deletion_guard_resource(event).physical_id == "Z1"
     assert calls == [(zone, 10) for zone in expected_zones]
     assert ("AccessDenied" in caplog.text) == bool(expected_zones)
+
+
+def test_outage_of_route_53_does_not_prove_that_the_domain_is_free(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(network, "HostedZone", Mock(side_effect=Unavailable("Throttling", "")))
+    monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0)
+    with pytest.raises(Refused, match="unknown whether another cluster uses the domain: Throttling"):
+        send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(), HostedZoneId="Z1")
+    assert send_defaults_event(
+        monkeypatch,
+        FakeNetworkInterfaceClient(members=True),
+        HostedZoneId="Z1",
+        physical=network.NEW_STACK_ID,
+    ), "an update may be a rollback"
 
 
 def test_domain_used_only_by_another_cluster_is_refused(
