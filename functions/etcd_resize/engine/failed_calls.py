@@ -24,7 +24,27 @@ def is_failed_call(error: EtcdResizeError) -> bool:
     return any(isinstance(cause, Forbidden | Unavailable | Unreached) for cause in error.list_causes())
 
 
-def retry_failed_calls(step: Callable[[], _T], clock: Clock, deadline: float) -> _T:
+def is_outage(error: EtcdResizeError) -> bool:
+    """Return whether an error comes from a failed call that may succeed later without anybody's help."""
+    causes = error.list_causes()
+    return error.problem.kind != Forbidden.kind and any(
+        isinstance(cause, Unavailable | Unreached) for cause in causes
+    )
+
+
+def retry_during_outage(step: Callable[[], _T], clock: Clock, deadline: float) -> _T:
+    """Repeat a step until the deadline while AWS has an outage. A denial is raised at once."""
+    return retry_failed_calls(step, clock, deadline, timeout=math.inf, should_retry=is_outage)
+
+
+def retry_failed_calls(
+    step: Callable[[], _T],
+    clock: Clock,
+    deadline: float,
+    *,
+    timeout: float = RETRY_TIMEOUT_SECONDS,
+    should_retry: Callable[[EtcdResizeError], bool] = is_failed_call,
+) -> _T:
     """Return the result of a step that is safe to repeat, and repeat it for a while after a failed call to AWS.
 
     A step can take minutes, so no attempt begins unless one as long as the last would end before ``deadline``, which is
@@ -37,8 +57,8 @@ def retry_failed_calls(step: Callable[[], _T], clock: Clock, deadline: float) ->
             return step()
         except (Refused, Retryable) as error:
             now = clock.monotonic()
-            retry_until = min(retry_until, now + RETRY_TIMEOUT_SECONDS, deadline - (now - started_at))
-            if not is_failed_call(error) or now + RETRY_INTERVAL_SECONDS > retry_until:
+            retry_until = min(retry_until, now + timeout, deadline - (now - started_at))
+            if not should_retry(error) or now + RETRY_INTERVAL_SECONDS > retry_until:
                 raise
             logger.info("%s%s", WAIT_LOG_PREFIX, error.problem.text)
         clock.sleep(RETRY_INTERVAL_SECONDS)

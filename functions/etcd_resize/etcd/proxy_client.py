@@ -11,7 +11,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from etcd_resize.errors import LearnerBehind, LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.errors import (
+    LearnerBehind,
+    LockedOut,
+    Problem,
+    Refused,
+    Retryable,
+    Unanswered,
+    Unavailable,
+    Unreached,
+)
 from etcd_resize.etcd import proxy_operations as operations
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
@@ -173,6 +182,8 @@ def _unwrap_response(request: operations.ProxyOperation[ResponseT], response: Ma
     problem = from_dict(Problem, response.get("problem", {"kind": error_type.kind, "text": text}))
     if "required_index" in response:
         raise LearnerBehind(problem.text, problem.remedy, response["required_index"])
+    if response.get("unavailable"):
+        raise Unavailable.from_problem(problem)
     error = error_type.from_problem(problem)
     if isinstance(error, Retryable):
         error.may_have_disrupted = response.get("may_have_disrupted", True)

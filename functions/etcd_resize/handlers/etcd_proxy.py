@@ -27,6 +27,7 @@ from etcd_resize.errors import (
     LockedOut,
     Refused,
     Retryable,
+    Unavailable,
     before_disruption,
     describe_bug,
 )
@@ -563,6 +564,8 @@ def _serialize_error(error: Refused | Retryable) -> dict[str, Any]:
     response = {outcome: str(error), "locked_out": isinstance(error, LockedOut), "problem": error.problem}
     if isinstance(error, Retryable) and not error.may_have_disrupted:
         response["may_have_disrupted"] = False
+    if isinstance(error, Unavailable):
+        response["unavailable"] = True
     if isinstance(error, LearnerBehind):
         response["required_index"] = error.required_index
     return response
