@@ -9,6 +9,7 @@ from typing import NoReturn
 
 from rich.console import Console
 
+from etcd_resize.aws import format_aws_error
 from etcd_resize.errors import DELETE_COMMAND, FAILED_DELETION_REMEDY
 from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.records import State
@@ -28,6 +29,7 @@ from etcd_resize_cli.deletion import (
     leftover_records,
     losses,
     manual_steps,
+    permanent_copy,
     saved_data,
     unsaved_data,
 )
@@ -127,7 +129,11 @@ class _Deletion:
                 return forecast
         if not self._force:
             self._require_saved_data(forecast)
-            if "Cluster" in remaining and "Provider" not in remaining:
+            if (
+                "Cluster" in remaining
+                and "Provider" not in remaining
+                and not self._may_retain_custom_resources()
+            ):
                 self._refuse(
                     "nothing was deleted, because the functions that a retry needs are gone", forecast
                 )
@@ -285,6 +291,8 @@ class _Deletion:
         if can_retain and member_stacks.has_member_without_function(account, stack):
             member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
         retain_option = build_retain_option(account, stack, stack.id) if can_retain else {}
+        if "Cluster" in retain_option.get("RetainResources", ()):
+            self._keep_newest_snapshot()
         watcher = StackWatcher(account, stack, console)
         account.client("cloudformation").delete_stack(
             StackName=stack.id, DeletionMode=mode, **role_option, **retain_option
@@ -296,6 +304,19 @@ class _Deletion:
         had_records = leftover_records.delete_leftover_records(account, stack, console)
         # The records have kept the hosted zone from being deleted, and a forced deletion would leave it behind.
         return is_complete or (had_records and self._try_delete_stack(role_option, mode))
+
+    def _keep_newest_snapshot(self) -> None:
+        """Keep the newest snapshot in place of the skipped resource ``Cluster``. Only ``force`` permits a failure."""
+        try:
+            permanent_copy.keep_newest_snapshot(self._account, self._stack)
+        except denials.CALL_ERRORS as error:
+            reason = f"the newest snapshot cannot be kept from expiring: {format_aws_error(error)}"
+            if not self._force:
+                raise CommandError(
+                    f"the deletion has stopped, because {reason}.\nCorrect that, and run {DELETE_COMMAND} again. To let"
+                    f" the snapshot expire instead, run {DELETE_COMMAND} --without-snapshot"
+                ) from error
+            self._console.print(f"Warning: {reason}")
 
     def _require_saved_data_after_attempt(
         self, forecast: DeletionForecast, earlier_state: State | None
@@ -356,7 +377,7 @@ def _describe_deletion(account: Account, stack: Stack, forecast: DeletionForecas
     lines += losses.describe_losses(account, stack, forecast, force=force)
     lines += leftovers.describe_what_would_stay(remaining)
     if stack.was_created and stack.parameters.has_tls and not forecast.departure:
-        lines.append(saved_data.NEW_AUTHORITY_WARNING)
+        lines.append("A new stack has a new certificate authority, so its clients need new certificates.")
     if stack.parameters.route_tables:
         lines.append("The last cluster in the VPC deletes the S3 endpoint that clusters share.")
     if stack.parameters.managed_by:

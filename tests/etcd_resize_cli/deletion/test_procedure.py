@@ -104,7 +104,7 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     account.lambda_.functions[f"{name}-etcd-health"] = lambda _: {"state": "healthy", "members": []}
     assert account.run_command("delete", "--yes", *options) == 0
     *notices, last_line = capsys.readouterr().out.splitlines()
-    assert "its clients need new certificates" in notices[-2]
+    assert sum("its clients need new certificates" in notice for notice in notices) == 1
     command = shlex.split(last_line)
     assert command[:-4] == ["etcd-resize", *options, "restore", "s3://b/etcd/snapshots/my last.db"]
     restore = build_parser().parse_args(command[1:])
@@ -361,11 +361,6 @@ def test_failed_deletion_that_has_left_the_functions_is_checked_like_the_first(o
         assert_nothing_is_deleted(cluster)
     if obstacle == "foreign voter":
         assert "more-1 would lose the quorum" in assert_nothing_is_deleted(cluster, "--without-snapshot")
-
-
-def test_deletion_is_not_repeated_if_the_cluster_remains_without_its_functions() -> None:
-    cluster = DeletableCluster(status="DELETE_FAILED", resources=("Cluster",), instances={})
-    assert assert_nothing_is_deleted(cluster).endswith("run etcd-resize delete --without-snapshot")
 
 
 def test_only_a_forced_deletion_abandons_resources() -> None:

@@ -16,7 +16,28 @@ class Exemption:
     reason: str
 
 
-EXEMPTIONS: tuple[Exemption, ...] = ()
+EXEMPTIONS: tuple[Exemption, ...] = (
+    Exemption(
+        "^healing-stopped-member",
+        r"instances\.start\(|unanswered .*write_member_outages",
+        "further step: (begin a replacement|remove etcd-2|terminate etcd-2)",
+        "Healing attempts a start only once, so that an instance which cannot start is replaced. The quorum has all"
+        " writes, and the replacement passes the guards of an update.",
+    ),
+    Exemption(
+        "^healing-failed-zone",
+        r"instances\.list_failed_zones\(",
+        "a refusal is skipped|further step: (begin a replacement|remove etcd-2)",
+        "The wait for a failed zone only avoids an update that would roll back. It guards neither data nor the quorum.",
+    ),
+    Exemption(
+        "^delete-event-(hidden-members|unfinished-recovery)",
+        r"(denied \S+|for-good): instances\.protect\(",
+        "further step: (terminate|interrupt)|writes are lost|there is no quorum",
+        "With ProtectMachines=false, nothing can keep CloudFormation from terminating an instance if EC2 denies its"
+        " protection, or fails until the event's deadline. The command refuses such a deletion before it begins.",
+    ),
+)
 
 
 def find_exemption(world: str, fault: str, violation: str) -> Exemption | None:

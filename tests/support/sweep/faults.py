@@ -75,6 +75,11 @@ class Fault:
         self.attempt_times.append(now)
         return self.duration.includes(len(self.attempt_times), now - self.attempt_times[0])
 
+    @property
+    def is_brief_outage(self) -> bool:
+        """Return whether further attempts for a minute would have got past this fault."""
+        return self.kind != ErrorKind.DENIED and self.list_equivalent_durations() != [Duration.FOR_GOOD]
+
     def list_equivalent_durations(self) -> list[Duration]:
         """Return the durations that would have failed exactly the same attempts, and so give the same run."""
         times = self.attempt_times

@@ -23,6 +23,8 @@ class Operation:
     """A command of ``etcd-resize`` on one stack."""
 
     cluster_type = SweptCluster
+    outlasts_outages = False
+    """Whether the operation must succeed by itself if an outage ends within a minute."""
 
     def __init__(self, world: SweptStack, arguments: str) -> None:
         world.enforce_lambda_limit()

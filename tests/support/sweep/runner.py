@@ -177,6 +177,8 @@ class _ForkingRun:
         self._interceptor.fault = None
         try:
             if not (self._world.holds_back or self._operation.is_finished):
+                if self._operation.outlasts_outages and fault.is_brief_outage:
+                    self._report(fault, "it gives up before its deadline")
                 self._fingerprint = self._operation.compute_fingerprint()
                 # Many faults stop the operation in the same state, from which an earlier case has finished it.
                 if any(

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Any
 
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.membership import Health, Member
@@ -63,6 +64,13 @@ class SweptStack(SimulatedStack, NamedStack):
         self.bucket.world = self
         super().__post_init__()
         self.etcd.get_health = partial(self._add_revision, self.etcd.get_health)  # type: ignore[method-assign]
+        self.etcd.connect = partial(self._connect, self.etcd.connect)  # type: ignore[method-assign]
+
+    def _connect(self, connect: Callable[..., Any], *arguments: object) -> Any:
+        """Return a client that names each snapshot after the revision of its own member."""
+        client = connect(*arguments)
+        client.read_revision = lambda member: self.etcd.get_health(member).revision
+        return client
 
     def _find_member_host(self, member: Member) -> Host | None:
         return next(

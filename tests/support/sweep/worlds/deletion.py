@@ -7,9 +7,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from etcd_resize.errors import EtcdResizeError
+from etcd_resize.errors import EtcdResizeError, Unavailable
 from etcd_resize.model.s3_uris import get_file_name
 from etcd_resize.model.stack_status import StackStatus
+from tests.support.account.services import build_error
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.stack import SweptCluster, SweptStack
 from tests.support.sweep.worlds import situations
@@ -46,6 +47,8 @@ class Deletion(Operation):
     def __init__(self, world: SweptStack) -> None:
         super().__init__(world, "delete --yes")
         self.cluster.account.refresh_service("cloudformation")
+        # Only the world with a disabled key tests an upload.
+        self.cluster.account.responses["create_multipart_upload"] = build_error("KMS.DisabledException")
 
     def attempt(self) -> None:
         self.run_command(self.command)
@@ -80,6 +83,8 @@ class Deletion(Operation):
 class DeleteEvent(Deletion):
     """A deletion without the command's checks, as by ``sam delete``. The command finishes it after a refusal."""
 
+    outlasts_outages = True
+
     def attempt(self) -> None:
         if self.transcript:
             super().attempt()
@@ -90,10 +95,11 @@ class DeleteEvent(Deletion):
 
 
 class _DeletionByUpdate(Deletion):
-    """The cleanup of an update to a template without a cluster."""
+    """The cleanup of an update to a template without a cluster, of which only DescribeStacks tells the function."""
 
     def attempt(self) -> None:
         stacks = self.world.stacks
+        stacks.history.error = Unavailable("Rate exceeded", "")
         stacks.stack = replace(stacks.stack, status=StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS)
         reason = self.cluster.stack.resources["Cluster"].delete()
         for entry in self.world.member_entries:
@@ -120,6 +126,12 @@ def _hide_unprotected_members() -> SweptStack:
     return situations.break_hosts(world, 1, 2, 3, is_firewalled=True)
 
 
+def _interrupt_recovery_of_unprotected_members() -> SweptStack:
+    world = situations.interrupt_recovery()
+    world.instances.protected.clear()
+    return world
+
+
 def _leave_split_member_without_quorum() -> SweptStack:
     return situations.terminate_members(situations.split_member_off(), 1)
 
@@ -140,7 +152,7 @@ WORLDS = (
     *_define_worlds("hidden-members", _hide_unprotected_members, holds_back=True),
     *_define_worlds("split-member", _leave_split_member_without_quorum, holds_back=True),
     *_define_worlds("disabled-key", situations.disable_snapshot_key, holds_back=True),
-    *_define_worlds("unfinished-recovery", situations.interrupt_recovery, holds_back=True),
+    *_define_worlds("unfinished-recovery", _interrupt_recovery_of_unprotected_members, holds_back=True),
     SweptWorld(
         "delete-by-update", lambda: _DeletionByUpdate(situations.create_healthy_stack()), holds_back=True
     ),
