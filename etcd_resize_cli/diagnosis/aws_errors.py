@@ -43,7 +43,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("ConflictingDomainExists",),
-        "Another stack in this VPC has the same `Domain`. Deploy with `Domain=` and another name.",
+        "Another stack in this VPC has the same `Domain`. Choose another one.",
     ),
     Advice(
         ("conflicts with another subnet",),
@@ -96,7 +96,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("Member must have length less than or equal to 64",),
-        "The name of the stack can have 52 characters, or 33 if [your own template](../../examples/README.md) nests"
+        "The stack's name can have 52 characters, or 33 if [your own template](../../examples/README.md) nests"
         " this stack. Delete the stack, and choose a shorter name.",
     ),
     Advice(
@@ -149,8 +149,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("Rate exceeded", "PriorRequestNotComplete", "still processing a prior request"),
-        "AWS limits the rate of changes. Deploy again. If a replacement of all members keeps failing in this way,"
-        " replace one member at a time instead, as with `etcd-resize replace etcd-1`.",
+        "AWS limits the rate of changes. Deploy again. If replacing all members keeps failing,"
+        " replace one at a time, as with `etcd-resize replace etcd-1`.",
     ),
     Advice(
         ("not supported in your requested Availability Zone",),
@@ -165,11 +165,11 @@ AWS_ERROR_ADVICE = (
         ("instance type is not eligible for Free Tier",),
         "AWS's Free plan launches only a few instance types, such as `t4g.small`, or `t3.small` with an amd64 image."
         " If the first deploy failed, run `etcd-resize deploy`, which prints a command that suits your account."
-        " Otherwise, set one of these as `InstanceType`, or upgrade the account to the paid plan.",
+        " Otherwise, set one of these as `InstanceType`, or upgrade to the paid plan.",
     ),
     Advice(
         ("image is not eligible for Free Tier",),
-        "AWS's Free plan cannot launch this image. Choose another `ImageId`, or upgrade the account to the paid plan.",
+        "AWS's Free plan cannot launch this image. Choose another `ImageId`, or upgrade to the paid plan.",
     ),
     Advice(
         ("subnets contain availability zone Lambda doesn't support",),
@@ -178,7 +178,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("sufficient … capacity in the Availability Zone",),
-        "AWS has no capacity for this instance type in that zone at the moment. Try again later, choose"
+        "The zone lacks capacity for this instance type. Try again later, choose"
         " another `InstanceType`, or move an existing member with `etcd-resize replace MEMBER --zone ZONE`.",
     ),
     Advice(
@@ -189,7 +189,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("TemplateURL must reference a valid S3 object",),
-        "A file that was uploaded for the stack was deleted. Deploy this stack again.",
+        "An uploaded file was deleted. Deploy the stack again.",
     ),
     Advice(
         (
@@ -216,7 +216,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("S3 Error Code: NoSuchKey",),
-        "The uploaded code of a function was deleted. If the rollback has failed, run `etcd-resize repair`. Then"
+        "A function's uploaded code was deleted. If the rollback has failed, run `etcd-resize repair`. Then"
         " deploy again.",
     ),
     Advice(
@@ -242,7 +242,7 @@ AWS_ERROR_ADVICE = (
             *("EC2ThrottledException", "EC2UnexpectedException", "NotReadyException"),
             *("CodeArtifactUserPendingException", "invoke…ResourceConflictException"),
         ),
-        "Lambda cannot start the function at the moment. Try again in a few minutes.",
+        "Lambda cannot start the function yet. Try again in a few minutes.",
         applies_at_runtime=True,
     ),
     Advice(
@@ -251,17 +251,17 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("Client error on launch",),
-        "EC2 cannot encrypt the volume. If your account's default key for EBS is a KMS key of your own, enable"
+        "EC2 cannot encrypt the volume. If your account's default key for EBS is your own KMS key, enable"
         " it, and let the stack's service role use it. The same holds for the key of an encrypted image.",
     ),
     Advice(
         ("Unable to fetch parameters",),
-        "`ImageId` must be the name of an SSM parameter in this region. If you have deleted it, `etcd-resize"
+        "`ImageId` must name an SSM parameter in this region. If you have deleted it, `etcd-resize"
         " repair` creates it again. Or deploy with another `ImageId`.",
     ),
     Advice(
         ("is in ROLLBACK_COMPLETE state and can not be updated",),
-        "The first deploy has failed, and `etcd-resize why` says why. Correct that. With sam, then run"
+        "The first deploy failed. Correct what `etcd-resize why` reports. With sam, then run"
         " `etcd-resize delete` and `sam deploy`. Without sam, repeat `etcd-resize deploy`.",
     ),
     Advice(
