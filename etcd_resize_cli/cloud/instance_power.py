@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -97,8 +98,14 @@ def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
     try:
         yield
     finally:
-        with outages.retry_each_call():
-            set_stop_protection(ec2, instance, is_enabled=True)
+        try:
+            with outages.retry_each_call():
+                set_stop_protection(ec2, instance, is_enabled=True)
+        except ClientError as error:
+            if not power_failures.classify_error(error):
+                raise
+            # This error would pass for a failed stop, after which nothing starts the instance again.
+            print(f"Warning: {instance} may have lost its stop protection: {error}", file=sys.stderr)
 
 
 def set_stop_protection(ec2: Any, instance: str, *, is_enabled: bool) -> None:

@@ -27,6 +27,7 @@ from etcd_resize_cli.diagnosis.checks.ownership import find_disowned_cluster
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair import client_advice, lease_preview, prefix_restore, snapshot_copies
+from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.samconfig.selection import read_chosen_environment
@@ -47,6 +48,10 @@ from etcd_resize_cli.subcommands.stack_changes import (
 
 FULL_RESTORE_OPTIONS = ("leases", "give_up", "abandon", *STACK_OPTIONS)
 """The options of ``restore`` that apply only to a whole snapshot or a new stack."""
+RESTORED_NOTE = (
+    "The snapshot is restored, and another restore would discard the writes since then."
+    " For the remaining steps, run etcd-resize status"
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -115,7 +120,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         lost_members = recovery.restore_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:
             _print_undo_command(earlier_snapshots, try_list_last_snapshots(account, stack))
-            recovery.replace_lost_members(lost_members)
+            _replace_lost_members(recovery, lost_members)
             print(f"{name} has the data of the snapshot.")
         return 0
     changer = build_stack_changer(account, name, arguments)
@@ -152,6 +157,16 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     for line in client_steps:
         changer.echo(line)
     return 0
+
+
+def _replace_lost_members(recovery: Recovery, lost_members: LostMembers) -> None:
+    """Replace the members that have not joined. If that fails, keep the user from repeating the restore."""
+    try:
+        recovery.replace_lost_members(lost_members)
+    except Exception as error:
+        if not lost_members.is_whole_cluster:
+            error.add_note(RESTORED_NOTE)
+        raise
 
 
 def _print_undo_command(before: dict[str, int] | None, after: dict[str, int] | None) -> None:

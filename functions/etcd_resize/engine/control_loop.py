@@ -150,7 +150,7 @@ class ControlLoop:
                 if isinstance(step, JoinCommand | StopEtcd):  # The instance has reported what is wrong.
                     self._sleep_or_raise_on_timeout(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS), step_error)
                 else:  # etcd may need a long time, but a temporary refusal of etcd ends within seconds.
-                    self._sleep_or_raise_on_timeout(replace(wait, poll_quickly=True))
+                    self._sleep_or_raise_on_timeout(replace(wait, poll_quickly=True), step_error)
 
     def apply_steps(self, steps: Iterable[Step]) -> None:
         """Apply the steps in order, without observing the cluster between them."""
@@ -235,7 +235,7 @@ class ControlLoop:
         """Sleep until the next poll, or raise GaveUp if the loop has already waited too long for the same cause.
 
         The time waited is recorded in ``progress``. Raises OutOfTime if the loop's deadline has passed. If the wait
-        follows an ``error``, that becomes the cause of GaveUp, so that a failed call does not pass for a silent member.
+        follows an ``error``, that becomes the cause of both, so that a failed call does not pass for a silent member.
         """
         now = self.clock.monotonic()
         if wait.restarts_stabilization:
@@ -254,7 +254,7 @@ class ControlLoop:
             self._wait_logged_at = now
             logger.info("%s%s", WAIT_LOG_PREFIX, wait.reason)
         seconds = _compute_poll_interval(wait, now - self._waiting_since)
-        self._sleep_within_deadline(wait.reason, seconds, wait.remedy)
+        self._sleep_within_deadline(wait.reason, seconds, wait.remedy, error)
 
     def _extend_wait_if_starting(self, wait: Wait, now: float) -> Wait:
         """Return the wait without its timeout if a member has just been seen starting, and otherwise unchanged."""
@@ -273,11 +273,13 @@ class ControlLoop:
                 return replace(wait, reason=start.reason, remedy=start.remedy, timeout=float("inf"))
         return wait
 
-    def _sleep_within_deadline(self, reason: str, seconds: float, remedy: str = "") -> None:
+    def _sleep_within_deadline(
+        self, reason: str, seconds: float, remedy: str = "", error: Retryable | None = None
+    ) -> None:
         """Sleep for ``seconds``, but not past the deadline. Raises OutOfTime if the deadline has passed."""
         remaining = self.deadline - self.clock.monotonic()
         if remaining <= 0:
-            raise OutOfTime(f"{reason} (timed out)", remedy or CHECK_STATUS_REMEDY)
+            raise OutOfTime(f"{reason} (timed out)", remedy or CHECK_STATUS_REMEDY) from error
         self.clock.sleep(min(seconds, remaining))
 
     def _log_plan_if_changed(self, plan: Plan) -> None:

@@ -14,7 +14,7 @@ from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
 from etcd_resize.certificates import revocation
 from etcd_resize.engine.control_loop import ControlLoop
-from etcd_resize.engine.failed_calls import retry_failed_calls
+from etcd_resize.engine.failed_calls import is_failed_call, retry_failed_calls
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import GaveUp, Refused, Retryable, Unavailable, Unreached, UnusableSource
 from etcd_resize.etcd.proxy_client import Gateway
@@ -163,7 +163,8 @@ class MemberDataClient:
     ) -> StagingResult:
         """Make the member's instance build the data of the next cluster, which starts at ``revision``, and wait for it.
 
-        The result is empty if the instance refuses the command, stops responding, reboots, or takes too long.
+        The result is empty if the instance refuses the command, stops responding, reboots, or takes too long. A failed
+        call to AWS is raised, because staging also finds a damaged snapshot while etcd still serves.
         """
         name, services, deadline = uuid4().hex, self.stack.services, self.deadline - SECONDS_AFTER_STAGING
         token = build_cluster_token(self.stack.cluster, self.stack_id, self.stack.state.recovery.number + 1)
@@ -189,6 +190,8 @@ class MemberDataClient:
             loop = ControlLoop({}, services.clock, deadline)
             result = loop.run(lambda: self._get_instance_status(member).staging, plan_wait)
         except (Refused, Retryable) as reason:
+            if is_failed_call(reason):
+                raise
             return StagingResult(problem=reason.problem.text)
         return result if result and result.name == name else StagingResult()
 

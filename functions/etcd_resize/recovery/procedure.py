@@ -26,7 +26,7 @@ from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
 from etcd_resize.engine.dns import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.failed_calls import is_failed_call
+from etcd_resize.engine.failed_calls import is_failed_call, is_outage
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.engine.stack import ManagedStack
@@ -77,6 +77,7 @@ from etcd_resize.recovery.sources import RepairSources
 from etcd_resize.resources.cluster import resize_cluster
 
 HEARTBEAT_INTERVAL_SECONDS = HEARTBEAT_TIMEOUT_SECONDS / 4
+FINISH_ADVICE = f"Once that call works, run {REPAIR_COMMAND}"
 
 logger = logging.getLogger(__name__)
 
@@ -165,7 +166,9 @@ class _RecoveryProcedure:
                 )
             )
             if is_failed_call(reason) and not is_undone:
-                error = error.with_remedy(f"{reason.problem.remedy or RETRY_LATER_REMEDY}. {REPEAT_ADVICE}")
+                # A second restore could discard what clients have written to the new cluster.
+                advice = FINISH_ADVICE if phases.has_new_cluster(self._stack.state) else REPEAT_ADVICE
+                error = error.with_remedy(f"{reason.problem.remedy or RETRY_LATER_REMEDY}. {advice}")
             if self._failed_source and is_evidence(reason):
                 return {"Refused": str(error), "FailedSource": self._failed_source}
             raise error from reason
@@ -207,7 +210,9 @@ class _RecoveryProcedure:
         """Make a member build the new data. That can take minutes, so then check the snapshot and the cluster again."""
         state, preparation = self._stack.state, self._preparation
         revision = staging.compute_staged_revision(state, self._observation.view, step.snapshot)
-        result = preparation.member_data.stage_snapshot(step.member, step.snapshot, revision)
+        result = preparation.retry(
+            lambda: preparation.member_data.stage_snapshot(step.member, step.snapshot, revision)
+        )
         progress = staging.record_staging_result(
             self._progress.staging, step.member, revision, result, len(state.members)
         )
@@ -401,6 +406,9 @@ class _RecoveryProcedure:
             if not self._stack.state.cluster_id:
                 self._handle_failed_bootstrap(step.members[0], reason)
                 return None
+            # The other members are not at fault. A denial still ends the recovery, because an update may mend it.
+            if is_outage(reason):
+                raise
             logger.warning("the cluster is working, but not all members have joined: %s", reason)
         state = self._stack.state
         absent_members = tuple(

@@ -201,6 +201,66 @@ def test_member_that_ec2_fails_to_start_is_passed_over_only_if_it_is_given_up(
     assert count_writes(world) == STALE_WRITES
 
 
+def test_outage_during_the_joins_replaces_no_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_stack(3, Tls="on")
+    instances = {*world.hosts}
+    with monkeypatch.context() as patch:
+        fail_calls(
+            patch,
+            world.instances,
+            "verify_member_instance",
+            lambda *_: world.state.recovery.phase == "joining",
+        )
+        advice = re.search(
+            "^the new cluster has started.*run etcd-resize (.*)", read_refusal(restore, world)
+        )[1]
+    world.write()
+    run_command(world, f"{advice} --yes")
+    assert (count_writes(world), {*world.hosts}, len(world.etcd.voters)) == (
+        SNAPSHOT_WRITES + 1,
+        instances,
+        3,
+    )
+
+
+def test_failed_call_does_not_skip_the_staging_that_finds_a_damaged_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_stack(3)
+    for host in world.hosts.values():
+        host.enable_staging()
+    errors = [False, True]
+    fail_calls(monkeypatch, world.bucket, "presign_get", lambda _: errors and errors.pop())
+    read_refusal(lambda world: restore(world, uri=world.take_snapshot(is_damaged=True)), world)
+    assert not [step for step in world.etcd.history if step.startswith("rest ")]
+
+
+def test_failed_replacement_says_that_the_snapshot_is_restored(world: SimulatedStack) -> None:
+    account = DamagedCluster(world).account
+    account.responses["create_change_set"] = build_error("InternalError", status=500)
+    assert (
+        "The snapshot is restored"
+        in account.run(f"etcd-resize restore {world.bucket.snapshots[0]} --yes").output
+    )
+    assert count_writes(world) == SNAPSHOT_WRITES
+
+
+def test_instance_is_started_again_although_ec2_fails_to_protect_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_stack(1)
+    get_host(world, 1).has_crashed = True
+    world.synchronize()
+    account, error = DamagedCluster(world).account, build_error("InternalError", status=500)
+    fail_calls(
+        monkeypatch,
+        account.ec2,
+        "modify_instance_attribute",
+        lambda request: request["DisableApiStop"]["Value"],
+        error,
+    )
+    assert "may have lost its stop protection" in account.run("etcd-resize repair --yes").output
+    assert (count_writes(world), world.state.recovery.number) == (2, 0)
+
+
 def lose_members_and_key(**settings: str) -> SimulatedStack:
     """Return a stack without members that has one readable snapshot, and four later ones whose key is gone."""
     world = create_stack(3, SnapshotKeyArn=KEY, **settings)

@@ -18,6 +18,26 @@ class Exemption:
 
 EXEMPTIONS: tuple[Exemption, ...] = (
     Exemption(
+        "^(repair|restore)-.*survivor",
+        "",
+        "further step: power off",
+        "A survivor that an undone recovery has started again is silent without a quorum, so the next repair restarts"
+        " its instance. That keeps its data, and there is no quorum to lose.",
+    ),
+    Exemption(
+        "^(repair|restore)-(?!prefix)",
+        r"^denied .*(while joining|read_health_history|read_member_record)",
+        "further step: terminate",
+        "If a denial keeps members from joining the new cluster, the recovery ends, and they are replaced. That cluster"
+        " has all writes, and an unfinished recovery would forbid the update that can avoid the denied call.",
+    ),
+    Exemption(
+        "^restore-two-survivors",
+        "",
+        "further step: interrupt the quorum",
+        "The sweep repeats a failed restore even if etcd is back. The run without an error has no quorum to interrupt.",
+    ),
+    Exemption(
         "^healing-stopped-member",
         r"instances\.start\(|unanswered .*write_member_outages",
         "further step: (begin a replacement|remove etcd-2|terminate etcd-2)",

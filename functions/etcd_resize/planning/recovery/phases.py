@@ -389,6 +389,11 @@ def find_members_to_resume(state: State, survivors: SurvivingMembers) -> list[Ma
     return sorted(members, key=lambda managed: survivors.get_instance_status(managed).state == UNREACHABLE)
 
 
+def has_new_cluster(state: State) -> bool:
+    """Return whether a recovery that has begun, and was not undone, has seen its new cluster answer."""
+    return bool(state.cluster_id) and state.recovery.phase in {JOINING, IDLE}
+
+
 def describe_cluster_after_failure(state: State, *, is_undone: bool, had_quorum: bool) -> str:
     """Say whether etcd is down after a request has failed. ``had_quorum`` refers to the old cluster."""
     if is_undone:
@@ -397,7 +402,7 @@ def describe_cluster_after_failure(state: State, *, is_undone: bool, had_quorum:
             if had_quorum
             else "etcd still appears to be down, and the cluster is unchanged"
         )
-    if state.recovery.phase == JOINING or (state.cluster_id and not state.recovery.unfinished):
+    if has_new_cluster(state):
         return "the new cluster has started, but the recovery has not finished"
     certainty = "is" if state.recovery.phase == STOPPED else "may be"
     return f"etcd {certainty} down, and the recovery has not finished"
