@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from tests.support.sweep.exemptions import find_exemption
 from tests.support.sweep.faults import Duration, ErrorKind
 from tests.support.sweep.operations import SweptWorld
+from tests.support.sweep.regressions import REGRESSIONS
 from tests.support.sweep.runner import Selection, sweep_world
 from tests.support.sweep.worlds import WORLDS
 
@@ -42,6 +43,7 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--durations", type=Duration, choices=[*Duration], nargs="+", default=[*Duration])
     parser.add_argument("--fraction", type=float, default=1.0, help="fail only this part of the calls")
     parser.add_argument("--seed", type=int, default=0, help="choose other errors, and another part")
+    parser.add_argument("--regressions", action="store_true", help="run only the cases that have shown a bug")
     parser.add_argument("--list", action="store_true", help="print the run without an error, and its calls")
     parser.add_argument("--verbose", action="store_true", help="print the output of each failed case")
     return parser.parse_args(arguments)
@@ -50,21 +52,30 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Sweep the selected worlds, print the failures and the figures, and return the exit status."""
     options, totals = parse_arguments(arguments), Counter[str]()
-    for world in WORLDS:
-        if re.search(options.world, world.name):
-            started_at = measure_cpu_seconds()
-            totals.update(figures := run_world(world, options), worlds=1)
-            print(f"{world.name}: {format_figures(figures, started_at)}", flush=True)
+    for world, selection in select_cases(options):
+        started_at = measure_cpu_seconds()
+        totals.update(figures := run_world(world, selection, options), worlds=1)
+        print(f"{world.name}: {format_figures(figures, started_at)}", flush=True)
+        if options.regressions and not figures["runs"]:
+            totals["failed"] += 1
+            print(f"Failed in {world.name}: no call matches {selection.call_pattern} any more")
     print(f"In all: {format_figures(totals, 0)}")
     return 1 if totals["failed"] or not (totals["runs"] or options.list) else 0
 
 
-def run_world(world: SweptWorld, options: argparse.Namespace) -> Counter[str]:
-    """Sweep one world, print its failures, and return its figures."""
+def select_cases(options: argparse.Namespace) -> list[tuple[SweptWorld, Selection]]:
+    """Return the worlds that the options select, each with its cases."""
+    if options.regressions:
+        worlds = {world.name: world for world in WORLDS}
+        return [(worlds[name], selection) for name, selection in REGRESSIONS]
     fraction = 0 if options.list else options.fraction
-    result = sweep_world(
-        world, Selection(options.call, options.errors, options.durations, fraction, options.seed)
-    )
+    selection = Selection(options.call, options.errors, options.durations, fraction, options.seed)
+    return [(world, selection) for world in WORLDS if re.search(options.world, world.name)]
+
+
+def run_world(world: SweptWorld, selection: Selection, options: argparse.Namespace) -> Counter[str]:
+    """Sweep one world, print its failures, and return its figures."""
+    result = sweep_world(world, selection)
     if options.list:
         print(
             result.transcript,
