@@ -8,9 +8,12 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_resize.errors import EtcdResizeError, Unavailable
+from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.s3_uris import get_file_name
 from etcd_resize.model.stack_status import StackStatus
 from tests.support.account.services import build_error
+from tests.support.fakes.simulated_recovery import Host
+from tests.support.fakes.stack import FakeMachine
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.stack import SweptCluster, SweptStack
 from tests.support.sweep.worlds import situations
@@ -18,6 +21,7 @@ from tests.support.sweep.worlds import situations
 _MANUAL_SNAPSHOT_PATTERN = re.compile(
     r"ETCDCTL_ENDPOINTS=\S+//([\d.]+):(.*?)aws s3 cp \S+ (s3://\S+)", re.DOTALL
 )
+_FOREIGN_ADDRESS = "10.9.0.1"
 _LAST_STEP_PATTERN = re.compile(r"^ +(etcd-resize delete --without-snapshot)$", re.MULTILINE)
 
 
@@ -132,6 +136,34 @@ def _interrupt_recovery_of_unprotected_members() -> SweptStack:
     return world
 
 
+def _lock_functions_out() -> SweptStack:
+    world = situations.create_healthy_stack()
+    world.etcd.root = User("root", "unknown")
+    return world
+
+
+def _create_foreign_host() -> Host:
+    return Host(FakeMachine(Identity("other", "other-1", _FOREIGN_ADDRESS), ready_at=0))
+
+
+def _add_foreign_voter() -> SweptStack:
+    """Add a voter of another owner, which would lose its quorum with the stack's members."""
+    world, host = situations.create_healthy_stack(), _create_foreign_host()
+    identity, world.hosts["i-foreign"] = host.machine.identity, host
+    world.etcd.members.append(Member(1, identity.name, (identity.peer_url,), (identity.client_url,)))
+    return world
+
+
+def _crash_member_of_joined_cluster() -> SweptStack:
+    """Join a cluster whose own member then fails, so that the stack's members cannot leave."""
+    host = _create_foreign_host()
+    world = SweptStack(existing={host.name: _FOREIGN_ADDRESS}, hosts={"i-foreign": host})
+    world.resize(2)
+    host.has_crashed = True
+    world.write()
+    return world
+
+
 def _leave_split_member_without_quorum() -> SweptStack:
     return situations.terminate_members(situations.split_member_off(), 1)
 
@@ -151,6 +183,9 @@ WORLDS = (
     *_define_worlds("stopped-survivor", situations.stop_newest_survivor, holds_back=True),
     *_define_worlds("hidden-members", _hide_unprotected_members, holds_back=True),
     *_define_worlds("split-member", _leave_split_member_without_quorum, holds_back=True),
+    *_define_worlds("rejected-login", _lock_functions_out, holds_back=True),
+    *_define_worlds("foreign-voter", _add_foreign_voter, holds_back=True),
+    *_define_worlds("joined-cluster", _crash_member_of_joined_cluster, holds_back=True),
     *_define_worlds("disabled-key", situations.disable_snapshot_key, holds_back=True),
     *_define_worlds("unfinished-recovery", _interrupt_recovery_of_unprotected_members, holds_back=True),
     SweptWorld(
