@@ -66,9 +66,10 @@ class InstanceControl:
         """
 
         def try_restart(instance: MemberInstance) -> bool:
+            verbs = ("start",) if instance.state == "stopped" else ("stop", "start")
             return all(
                 self._try_ec2_action(verb, instance, failed_zones, SERVER_ERROR_RETRY_SECONDS)
-                for verb in ("stop", "start")
+                for verb in verbs
             )
 
         failed_zones = self._list_failed_zones()

@@ -201,6 +201,14 @@ def test_member_that_ec2_fails_to_start_is_passed_over_only_if_it_is_given_up(
     assert count_writes(world) == STALE_WRITES
 
 
+def test_stopped_member_is_started_although_ec2_fails_to_stop_instances(world: SimulatedStack) -> None:
+    world.set_power(get_instance(world, 4), is_powered=False)
+    account = DamagedCluster(world).account
+    account.responses["stop_instances"] = build_error("InternalError", status=500)
+    account.run("etcd-resize repair --yes")
+    assert count_writes(world) == NEWEST_WRITES
+
+
 def test_outage_during_the_joins_replaces_no_member(monkeypatch: pytest.MonkeyPatch) -> None:
     world = create_stack(3, Tls="on")
     instances = {*world.hosts}
