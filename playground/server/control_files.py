@@ -15,7 +15,7 @@ under test. The following files can also be in `control/<stack>/`, where they ap
 
 The file `denied` can only be in `control/<stack>/`. Each line has a caller, an action that AWS denies to it, and a type
 of policy, as in `Provider kms:Decrypt service control policy`. The caller is the logical ID of a function's role
-without `Role`, or `CloudFormation` for the service role.
+without `Role`, or `CloudFormation` for the service role. For a function, `ACTION@ARN` denies only one resource.
 
 The same holds for the file `demanded`. Each line has a type of resource, and an action that the service role must then
 be allowed in order to create or update one, as in `AWS::EC2::Instance ec2:DescribeInstanceStatus`.

@@ -120,8 +120,8 @@ def find_denial_message(session: Session, permissions: Iterable[Permission]) -> 
     session_context = {"aws:ViaAWSService": "false", "lambda:SourceFunctionArn": session.function_arn or None}
     for permission in permissions:
         action, resource = permission.action, permission.resource
-        if action in injected:
-            return denials.format_denial(principal, action, resource, injected[action])
+        if explanation := injected.get(action) or injected.get(f"{action}@{resource}"):
+            return denials.format_denial(principal, action, resource, explanation)
         context = {key.lower(): value for key, value in {**session_context, **permission.context}.items()}
         request = evaluator.EvalContext(
             principal,

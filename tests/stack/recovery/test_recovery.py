@@ -131,11 +131,13 @@ def test_terminated_single_member_recovers_from_the_newest_snapshot(
     (repair_commands,) = read_command_blocks("docs/incidents/lost-quorum.md")["Lost quorum"]
     world = new_world(playground, "lone")
     world.resize(1)
-    put_key(world, b"kept")
     desk = DocShell(world, tmp_path).use_policy("on-call")
+    desk.run_commands(["etcd-resize snapshot"])
+    put_key(world, b"kept")
     with world.inject_fault("eventual-consistency", "10"):
-        desk.run_commands(["etcd-resize snapshot"])
+        newest = desk.run_commands(["etcd-resize snapshot"]).split()[-1]
         terminate_members(world, [1])
+        assert_repair_does_not_pass_over_unreadable_snapshot(world, desk, newest)
         printed = desk.run_commands(repair_commands, answers="lone\n")
         assert "No member has its data any more" in printed
         assert read_test_keys(world) == {b"kept"}
@@ -156,6 +158,16 @@ def test_terminated_single_member_recovers_from_the_newest_snapshot(
     assert "lone: UPDATE_ROLLBACK_COMPLETE after" in printed
     assert f"restore s3://{outputs['SnapshotsBucket']}/lone/snapshots/last-" in printed
     assert world.status == "DELETE_COMPLETE"
+
+
+def assert_repair_does_not_pass_over_unreadable_snapshot(world: World, desk: DocShell, uri: str) -> None:
+    """Deny the reads of one snapshot, and assert that a repair stops with that cause instead of using an older one."""
+    arn = uri.replace("s3://", "arn:aws:s3:::")
+    (world.playground.control_dir / world.stack).mkdir(exist_ok=True)
+    with world.inject_fault(f"{world.stack}/denied", f"Provider s3:GetObject@{arn} service control policy"):
+        refusal = " ".join(desk.run_commands(["! etcd-resize repair --yes"]).split())
+    assert "explicit deny in a service control policy" in refusal
+    assert f"--give-up {uri}" in refusal
 
 
 def fail_update_and_rollback(world: World) -> None:
