@@ -95,7 +95,7 @@ def test_unreachable_function_sends_no_false_alarm() -> None:
 def test_delete_is_refused_if_function_in_vpc_is_unreachable() -> None:
     world = LossyStack()
     world.create_cluster(3)
-    world.inject_errors("examine", *[Unreached("TooManyRequestsException")] * 1000)
+    world.inject_errors("examine", *[Unreached("TooManyRequestsException")] * 5000)
     with pytest.raises(Unreached):
         world.delete()
     assert world.list_termination_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
