@@ -18,8 +18,8 @@ from typing import Any
 
 from playground.faults import registry
 from playground.faults.fault import Fault
+from playground.faults.report import read_version
 from playground.host import tools
-from scripts.release import read_version
 
 PAGE_PATH = tools.ROOT / "docs/contributing/promises.md"
 BEGIN_MARKER, END_MARKER = "<!-- figures: written by make promises -->", "<!-- end of the figures -->"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import tomllib
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -13,7 +14,6 @@ from rich.table import Table
 from rich.text import Text
 
 from playground.host.tools import ROOT
-from scripts.release import read_version
 
 
 @dataclass(frozen=True)
@@ -113,3 +113,8 @@ def format_summary(rows: Sequence[FaultResult], seconds: float) -> str:
 def compute_exit_status(rows: Sequence[FaultResult]) -> int:
     """Return 0 if at least one fault scenario passed and none failed, and 1 otherwise."""
     return 0 if any(row.held for row in rows) and all(row.held is not False for row in rows) else 1
+
+
+def read_version() -> str:
+    """Return the release number of this checkout."""
+    return str(tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"])
