@@ -13,6 +13,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from etcd_resize.etcd.tuning import build_raft_log_settings
+from etcd_resize.model.prometheus import find_samples
 from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections, NoResponseError
@@ -132,8 +133,8 @@ class BareMember:
         """Return the value of one of etcd's metrics that has no labels."""
         with closing(HTTPConnection(self.url.removeprefix("http://"), timeout=TIMEOUT_SECONDS)) as connection:
             connection.request("GET", "/metrics")
-            (value,) = re.findall(rf"^{name} (.*)", connection.getresponse().read().decode(), re.MULTILINE)
-        return float(value)
+            (sample,) = find_samples(connection.getresponse().read().decode(), name)
+        return sample.value
 
     def count_bytes_read(self) -> int:
         """Return how many bytes etcd has read from the disk since its start."""

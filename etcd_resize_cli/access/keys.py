@@ -11,11 +11,11 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from etcd_resize.model import der
+
 CA_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.pem", "client.pem", "client-key.pem"
 
 _PEM_BLOCK_PATTERN = re.compile(r"-----BEGIN ([A-Z ]+)-----([^-]+)-----END \1-----")
-_LONG_LENGTH_BIT = 0x80
-"""If this bit is set in the first length byte, the other bits count the length bytes that follow."""
 _ORGANIZATION, _COMMON_NAME = b"\x55\x04\x0a", b"\x55\x04\x03"
 _SHARED_SUBJECTS = ([(_ORGANIZATION, b"client")], [(_COMMON_NAME, b"client")])
 """The subject of the shared bundle is ``O=client``. Up to release 0.4, it was ``CN=client``."""
@@ -39,16 +39,16 @@ def find_certificate_of_private_key(files: Mapping[str, str]) -> Certificate | N
     try:
         (certificate, *_) = _decode_pem(files.get(CERTIFICATE_FILE, ""), "CERTIFICATE")
         (private_key,) = _decode_pem(files.get(KEY_FILE, ""), "PRIVATE KEY")
-        (envelope,) = _split_der_elements(certificate)
-        signed_part, _algorithm, _signature = _split_der_elements(envelope)
-        _version, serial, _algorithm, _issuer, _validity, subject, key_info, *_ = _split_der_elements(
+        (envelope,) = der.split_contents(certificate)
+        signed_part, _algorithm, _signature = der.split_contents(envelope)
+        _version, serial, _algorithm, _issuer, _validity, subject, key_info, *_ = der.split_contents(
             signed_part
         )
-        _algorithm, public_key = _split_der_elements(key_info)
+        _algorithm, public_key = der.split_contents(key_info)
         attributes = [
-            tuple(_split_der_elements(pair))
-            for part in _split_der_elements(subject)
-            for pair in _split_der_elements(part)
+            tuple(der.split_contents(pair))
+            for part in der.split_contents(subject)
+            for pair in der.split_contents(part)
         ]
     except ValueError:
         return None
@@ -61,19 +61,3 @@ def find_certificate_of_private_key(files: Mapping[str, str]) -> Certificate | N
 def _decode_pem(text: str, label: str) -> list[bytes]:
     """Decode the PEM blocks whose label ends with ``label``."""
     return [base64.b64decode(body) for name, body in _PEM_BLOCK_PATTERN.findall(text) if name.endswith(label)]
-
-
-def _split_der_elements(data: bytes) -> list[bytes]:
-    """Split consecutive DER elements, and return their contents. Raise ValueError if one is truncated."""
-    contents = []
-    while data:
-        _tag, length = data[:2]
-        start = 2
-        if length & _LONG_LENGTH_BIT:
-            start += length - _LONG_LENGTH_BIT
-            length = int.from_bytes(data[2:start], "big")
-        if start + length > len(data):
-            raise ValueError("a DER element is truncated")
-        contents.append(data[start : start + length])
-        data = data[start + length :]
-    return contents

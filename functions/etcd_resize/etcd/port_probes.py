@@ -28,6 +28,7 @@ from etcd_resize.etcd.client.connection import (
 from etcd_resize.model.member_activity import V2_REQUESTS, parse_member_activity
 from etcd_resize.model.membership import Credentials, User, is_tls
 from etcd_resize.model.port_probes import PortProbe, PortProbes
+from etcd_resize.model.prometheus import find_integer
 
 CONNECT_TIMEOUT_SECONDS = 3.0
 MAX_CONCURRENT_PROBES = 16
@@ -92,15 +93,10 @@ def _probe_client_port(url: str, credentials: Credentials | None, user: User | N
     probe = replace(
         probe,
         v2_requests=activity.requests[V2_REQUESTS] if activity else None,
-        quota=_parse_gauge(metrics, "etcd_server_quota_backend_bytes"),
-        database_size=_parse_gauge(metrics, "etcd_mvcc_db_total_size_in_bytes"),
+        quota=find_integer(metrics, "etcd_server_quota_backend_bytes"),
+        database_size=find_integer(metrics, "etcd_mvcc_db_total_size_in_bytes"),
     )
     return _probe_authentication(probe, credentials, user)
-
-
-def _parse_gauge(metrics: str, name: str) -> int | None:
-    match = re.search(rf"^{name} (-?\d+(\.\d+)?(e\+\d\d)?)$", metrics, re.MULTILINE)
-    return int(float(match[1])) if match else None
 
 
 def _probe_authentication(probe: PortProbe, credentials: Credentials | None, user: User | None) -> PortProbe:

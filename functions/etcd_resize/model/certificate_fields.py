@@ -9,13 +9,14 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from math import inf
 
+from etcd_resize.model import der
+
 _TIME = rb"(?:\x17\x0d([0-9]{12})|\x18\x0f([0-9]{14}))Z"
 _VALIDITY_PATTERN = re.compile(rb"\x30[\x1e\x20\x22]" + _TIME + _TIME)
 """Matches the DER encoding of a certificate's validity, which is a sequence of two times. The years from 1950 to 2049
 have only two digits (RFC 5280, section 4.1.2.5)."""
 _SEQUENCE_TAG, _EXTENSIONS_TAG, _DNS_NAME_TAG = 0x30, 0xA3, 0x82
 _ALTERNATIVE_NAMES_OID = bytes.fromhex("551d11")
-_LONG_LENGTH_FLAG = 0x80
 
 
 @dataclass(frozen=True)
@@ -65,10 +66,10 @@ def parse_certificate_names(pem: str) -> frozenset[str] | None:
     try:
         if (extensions := dict(_split_signed_fields(pem)).get(_EXTENSIONS_TAG)) is None:
             return frozenset()
-        for _, extension in _unwrap_der_sequence(extensions):
-            (_, identifier), *_, (_, value) = _split_der(extension)
+        for _, extension in der.unwrap_sequence(extensions):
+            (_, identifier), *_, (_, value) = der.split_elements(extension)
             if identifier == _ALTERNATIVE_NAMES_OID:
-                names = _unwrap_der_sequence(value)
+                names = der.unwrap_sequence(value)
                 return frozenset(name.decode().lower() for tag, name in names if tag == _DNS_NAME_TAG)
     except ValueError:
         return None
@@ -97,28 +98,9 @@ def _parse_issuer_and_subject(pem: str) -> tuple[bytes, bytes]:
 
 def _split_signed_fields(pem: str) -> Iterator[tuple[int, bytes]]:
     """Return the fields of the first certificate, without its signature."""
-    (_, signed_part), *_ = _unwrap_der_sequence(_decode_first_certificate(pem))
-    return _split_der(signed_part)
+    (_, signed_part), *_ = der.unwrap_sequence(_decode_first_certificate(pem))
+    return der.split_elements(signed_part)
 
 
 def _decode_first_certificate(pem: str) -> bytes:
     return base64.b64decode(pem.partition("-----BEGIN CERTIFICATE-----")[2].partition("-----END")[0])
-
-
-def _unwrap_der_sequence(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Return the elements of the only DER sequence in ``data``."""
-    ((_, content),) = _split_der(data)
-    return _split_der(content)
-
-
-def _split_der(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the tag and the content of each consecutive DER element. Raises ValueError if one is truncated."""
-    while data:
-        (tag, length), data = data[:2], data[2:]
-        if length >= _LONG_LENGTH_FLAG:
-            size = length - _LONG_LENGTH_FLAG
-            length, data = int.from_bytes(data[:size]), data[size:]
-        if length > len(data):
-            raise ValueError("the element is truncated")
-        yield tag, data[:length]
-        data = data[length:]

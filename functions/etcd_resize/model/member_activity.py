@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from etcd_resize.model.member_metrics import find_member_id
+from etcd_resize.model.prometheus import Sample, find_integer, find_samples
+
 V2_REQUESTS = "v2"
 """The name under which all requests of the v2 API are counted."""
 _CLIENT_SERVICES = {"KV", "Watch", "Lease", "Lock", "Election"}
-_SAMPLE_PATTERN = re.compile(r"^(\w+)(?:\{(.*)\})? (-?[0-9]+(?:\.[0-9]+)?(?:e\+[0-9]+)?)$", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -29,29 +30,33 @@ class MemberActivity:
 
 def parse_member_activity(page: str) -> MemberActivity | None:
     """Parse a page in Prometheus's text format. Return None if it lacks the member's ID or its request counters."""
-    requests, totals = Counter[str](), Counter[str]()
-    member_id, status_requests, open_streams = "", 0, 0
-    for name, label_text, number in _SAMPLE_PATTERN.findall(page):
-        labels, value = dict(re.findall(r'(\w+)="([^"]*)"', label_text)), int(float(number))
-        totals[name] += value
-        is_for_clients = labels.get("grpc_service", "").rpartition(".")[2] in _CLIENT_SERVICES
-        streams = value if is_for_clients and labels.get("grpc_type") != "unary" else 0
-        if name == "etcd_server_id":
-            member_id = labels.get("server_id", "")
-        elif name == "grpc_server_handled_total":
-            open_streams -= streams
-        elif name == "grpc_server_started_total" and is_for_clients:
-            open_streams += streams
-            requests[labels.get("grpc_method", "")] += value
-        elif name == "grpc_server_started_total" and labels.get("grpc_method") == "Status":
-            status_requests += value
-    if not (member_id and requests):
+    member_id, started = find_member_id(page), _find_client_calls(page, "grpc_server_started_total")
+    if not (member_id and started):
         return None
+    requests = Counter[str]()
+    for labels, value in started:
+        requests[labels.get("grpc_method", "")] += int(value)
+    open_streams = _count_streams(started) - _count_streams(
+        _find_client_calls(page, "grpc_server_handled_total")
+    )
     return MemberActivity(
         member_id,
-        {**requests, V2_REQUESTS: totals["etcd_http_received_total"]},
-        status_requests,
+        {**requests, V2_REQUESTS: find_integer(page, "etcd_http_received_total") or 0},
+        find_integer(page, "grpc_server_started_total", grpc_method="Status") or 0,
         max(open_streams, 0),
-        totals.get("etcd_debugging_mvcc_compact_revision"),
-        totals.get("etcd_debugging_mvcc_current_revision"),
+        find_integer(page, "etcd_debugging_mvcc_compact_revision"),
+        find_integer(page, "etcd_debugging_mvcc_current_revision"),
     )
+
+
+def _find_client_calls(page: str, metric: str) -> list[Sample]:
+    """Return the samples of a gRPC counter that belong to the services for keys, watches, leases and locks."""
+    return [
+        sample
+        for sample in find_samples(page, metric)
+        if sample.labels.get("grpc_service", "").rpartition(".")[2] in _CLIENT_SERVICES
+    ]
+
+
+def _count_streams(calls: list[Sample]) -> int:
+    return sum(int(value) for labels, value in calls if labels.get("grpc_type") != "unary")

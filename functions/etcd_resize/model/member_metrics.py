@@ -10,13 +10,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from etcd_resize.model.load import ClientLoad
+from etcd_resize.model.prometheus import find_integer, find_samples, find_value
 
 SLOW_FSYNC_SECONDS = 0.256
 """An fsync that takes longer than this is slow. A healthy volume needs a few milliseconds.
 
 The value must be the upper bound of a bucket in etcd's histogram.
 """
-_NUMBER = r"([0-9]+(?:\.[0-9]+)?(?:e[+-][0-9]+)?)"
+_ID_PATTERN = re.compile("[0-9a-f]+")
 _FSYNC_HISTOGRAM = "etcd_disk_wal_fsync_duration_seconds"
 
 
@@ -51,26 +52,28 @@ class MemberMetrics:
     client_load: ClientLoad | None = None
 
 
-def parse_member_metrics(page: str) -> MemberMetrics | None:
-    """Parse a page in Prometheus's text format. Return None if the page does not come from an etcd member.
+def find_member_id(page: str) -> str:
+    """Return the hexadecimal ID of the member that has served the page, or an empty string."""
+    ids = (labels.get("server_id", "") for labels, _ in find_samples(page, "etcd_server_id"))
+    return next(filter(_ID_PATTERN.fullmatch, ids), "")
 
-    The page has over a thousand lines, so this function searches for the few that it needs.
-    """
-    identity = re.search(r'\netcd_server_id\{server_id="([0-9a-f]+)"\}', page)
-    if identity is None:
+
+def parse_member_metrics(page: str) -> MemberMetrics | None:
+    """Parse a page in Prometheus's text format. Return None if the page does not come from an etcd member."""
+    if not (member_id := find_member_id(page)):
         return None
     fsyncs = _find_count(page, f"{_FSYNC_HISTOGRAM}_count")
-    fast_fsyncs = _find_count(page, f'{_FSYNC_HISTOGRAM}_bucket{{le="{SLOW_FSYNC_SECONDS}"}}')
+    fast_fsyncs = _find_count(page, f"{_FSYNC_HISTOGRAM}_bucket", le=str(SLOW_FSYNC_SECONDS))
     revision = _find_count(page, "etcd_debugging_mvcc_current_revision")
     # Before the first compaction, this series is -1, which is not a count.
     compacted = _find_count(page, "etcd_debugging_mvcc_compact_revision") or 0
     # etcd creates the series for a peer when it first connects, so a peer without a series is not connected.
     active_peers = _find_counts_by_peer(page, "etcd_network_active_peers")
     return MemberMetrics(
-        member_id=identity[1],
+        member_id=member_id,
         connected_peers=tuple(peer for peer, is_active in active_peers.items() if is_active),
         disconnects=_find_counts_by_peer(page, "etcd_network_disconnected_peers_total"),
-        started_at=_find_value(page, "process_start_time_seconds"),
+        started_at=find_value(page, "process_start_time_seconds"),
         open_files=_find_count(page, "process_open_fds"),
         max_open_files=_find_count(page, "process_max_fds"),
         quota=_find_count(page, "etcd_server_quota_backend_bytes"),
@@ -104,24 +107,21 @@ def _parse_client_load(page: str) -> ClientLoad:
 
 def _count_open_streams(page: str, method: str) -> int | None:
     """Return how many calls of a gRPC method have started and not ended, or None if the page does not show that."""
-    pattern = rf'\ngrpc_server_(started|handled)_total\{{[^}}]*grpc_method="{method}"[^}}]*\}} {_NUMBER}'
-    counts = [float(value) * (1 if event == "started" else -1) for event, value in re.findall(pattern, page)]
-    return max(int(sum(counts)), 0) if counts else None
+    started = _find_count(page, "grpc_server_started_total", grpc_method=method)
+    handled = _find_count(page, "grpc_server_handled_total", grpc_method=method)
+    return None if started is None and handled is None else max((started or 0) - (handled or 0), 0)
 
 
-def _find_value(page: str, series: str) -> float | None:
-    """Return the value of a series, or None if the page does not have it."""
-    match = re.search(rf"\n{re.escape(series)} {_NUMBER}\n", page)
-    return float(match[1]) if match else None
-
-
-def _find_count(page: str, series: str) -> int | None:
-    """Return the value of a series as an integer, or None if the page does not have it."""
-    value = _find_value(page, series)
-    return None if value is None else int(value)
+def _find_count(page: str, metric: str, **labels: str) -> int | None:
+    """Return the value of a metric, or None if the page does not have it, or if it is negative."""
+    value = find_integer(page, metric, **labels)
+    return None if value is None or value < 0 else value
 
 
 def _find_counts_by_peer(page: str, metric: str) -> dict[str, int]:
     """Return the values of a metric that has one series for each peer, by the peer's ID."""
-    pattern = rf'\n{metric}\{{(?:Local="[0-9a-f]+",Remote|From)="([0-9a-f]+)"\}} {_NUMBER}'
-    return {peer: int(float(value)) for peer, value in re.findall(pattern, page)}
+    return {
+        peer: int(value)
+        for labels, value in find_samples(page, metric)
+        if _ID_PATTERN.fullmatch(peer := labels.get("Remote") or labels.get("From", "")) and value >= 0
+    }
