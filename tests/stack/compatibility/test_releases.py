@@ -357,11 +357,14 @@ def test_events_find_their_turns_in_an_update_and_its_rollback_under_the_role_of
     assert playground.deploy(world.stack, parameters, template=release.template).ok
     playground.start_stack_update(world.stack, {"LogRetentionDays": "7"}, RoleARN=role["RoleArn"])
     assert playground.wait_for_stack_operation(world.stack) == "UPDATE_COMPLETE"
+    put_key(world, b"kept")
+    machines = world.fingerprint_machines()
 
     with world.inject_fault("lose", "Update Custom::EtcdCluster"):
         failed = playground.deploy(world.stack, {"ClusterSize": "2"})
     assert (failed.status, "did not receive" in failed.reason) == ("UPDATE_ROLLBACK_COMPLETE", True), failed
     world.wait_for_healthy_voters(1)
+    assert (world.fingerprint_machines(), read_test_keys(world)) == (machines, {b"kept"})
     assert playground.deploy(world.stack, {"ClusterSize": "2"}).ok
     world.wait_for_healthy_voters(2)
     assert (playground.describe_stack(world.stack) or {})["RoleARN"] == role["RoleArn"]
@@ -458,6 +461,34 @@ def test_stack_without_keys_gets_one_after_its_update_and_keeps_its_role_and_age
         assert {s3.head_object(Bucket=bucket, Key=name).get("SSEKMSKeyId") for name in names} == {key}
     assert read_test_keys(world) == {b"kept"}
     world.delete()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", [LATEST_RELEASE], indirect=True, ids=files.get_archive_version)
+def test_last_command_shows_the_refusal_for_an_unreadable_snapshot_and_its_copy_restores(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "unread")
+    shell, key = DocShell(world, tmp_path), create_key(playground)
+    ((*create_bucket, _, _),) = read_command_blocks("docs/guides/snapshots.md")[
+        "Copy snapshots to another region"
+    ]
+    shell.run_commands(create_bucket, {"my-copies": "unread-copies"})
+    world.resize(1, SnapshotKeyArn=key, SnapshotCopyBucket="unread-copies", ProtectMachines="false")
+    put_key(world, b"kept")
+    shell.run_commands(["etcd-resize snapshot"])
+    playground.client("kms").disable_key(KeyId=key)
+    playground.client("ec2").terminate_instances(InstanceIds=[world.get_machine(1).instance])
+
+    released_command = install_released_command(release, tmp_path / "released")
+    refusal = " ".join(shell.run_commands([f"! {released_command} --stack unread repair --yes"]).split())
+    assert re.search(f"may have the newest data.*{key} is disabled", refusal), refusal
+    (restore,) = re.findall("If it has a copy, (.*) brings back", refusal)
+    assert "kms-key-is-unusable" in shell.run_commands([f"! {restore}"], answers="unread\n")
+    _, (remove_key, _) = read_command_blocks("docs/incidents/failed-snapshot.md")["KMS key is unusable"]
+    shell.run_commands([remove_key], {"<bucket>": playground.get_outputs(world.stack)["SnapshotsBucket"]})
+    shell.run_commands([restore], answers="unread\n")
+    assert read_test_keys(world) == {b"kept"}
 
 
 @pytest.mark.long
