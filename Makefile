@@ -318,27 +318,27 @@ bench: tools ## time adding members and restores, compared with plain scripts, a
 
 .PHONY: bench-page
 bench-page: .venv/stamp ## write the figures of the last make bench into docs/contributing/benchmarks.md
-	@$(PY) -m bench.page
+	@$(PY) -m bench.figures.page
 
 .PHONY: bench-list
 bench-list: tools ## measure etcd-resize list for one cluster and for ten, and count the calls of status; 2 minutes
-	@$(PY) -m bench.overview
+	@$(PY) -m bench.diagnosis.overview
 
 .PHONY: bench-status
 bench-status: tools ## compare etcd-resize status with the last release, and time it while three of seven members hang; 5 minutes
-	@$(PY) -m bench.status $(OPTIONS)
+	@$(PY) -m bench.diagnosis.status $(OPTIONS)
 
 .PHONY: bench-snapshot
 bench-snapshot: tools ## measure the CPU time and memory of taking and listing snapshots; needs 25 GB of disk; 20 minutes, on an idle machine
-	@$(PY) -m bench.snapshot $(OPTIONS)
+	@$(PY) -m bench.snapshots.snapshot $(OPTIONS)
 
 .PHONY: bench-snapshot-check
 bench-snapshot-check: tools ## measure which snapshots the daily check can verify with 512 MB; needs 25 GB of disk (root)
-	@$(PY) -m bench.snapshot_check $(OPTIONS)
+	@$(PY) -m bench.snapshots.snapshot_check $(OPTIONS)
 
 .PHONY: bench-prefix-restore
 bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot of 1 GB, compared with the manual way; needs 6 GB of disk
-	@$(PY) -m bench.prefix_restore $(OPTIONS)
+	@$(PY) -m bench.restores.prefix_restore $(OPTIONS)
 
 .PHONY: bench-pauses
 bench-pauses: tools ## measure how long etcd's hash checks and compactions hold writes; needs 8 GB of disk; 20 minutes, on an idle machine (root)
@@ -347,12 +347,12 @@ bench-pauses: tools ## measure how long etcd's hash checks and compactions hold 
 .PHONY: bench-clients
 bench-clients: tools ## measure what the client libraries of Go, Java, Node and Python see while the cluster changes; 35 minutes, on a quiet machine (root)
 	@-$(MAKE) --keep-going client-libraries
-	@$(PY) -m bench.client_libraries $(OPTIONS)
+	@$(PY) -m bench.libraries.client_libraries $(OPTIONS)
 
 .PHONY: bench-patroni
 bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 15 minutes, on a quiet machine (root)
 	@-$(MAKE) --keep-going etcd-versions
-	@$(PY) -m bench.patroni --users $(CLUSTERS:%=--clusters %) $(OPTIONS)
+	@$(PY) -m bench.libraries.patroni --users $(CLUSTERS:%=--clusters %) $(OPTIONS)
 
 ##@ Tools that the test targets install
 

@@ -1,4 +1,4 @@
-"""Measure how long the stack takes to add members, compared with a bare script: ``make bench``.
+"""Measure the product, where possible against a bare script or an earlier release.
 
-This package is not part of a release.
+Each subpackage measures one subject, except ``figures``. This package is not part of a release.
 """

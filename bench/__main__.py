@@ -14,16 +14,16 @@ from typing import Any
 
 from rich.console import Console
 
-from bench.commands import measure_resize_commands
-from bench.host import add_directory_option, create_working_folder, describe_host_hardware, read_cpu_times
-from bench.page import render_analysis, render_tables
-from bench.restore import RestoreCase, measure_restores
-from bench.results import (
+from bench.figures.page import render_analysis, render_tables
+from bench.figures.results import (
     summarize_command_measurements,
     summarize_growth_measurements,
     summarize_restore_measurements,
 )
-from bench.rounds import measure_cluster_growths
+from bench.growth.commands import measure_resize_commands
+from bench.growth.rounds import measure_cluster_growths
+from bench.host import add_directory_option, create_working_folder, describe_host_hardware, read_cpu_times
+from bench.restores.restore import RestoreCase, measure_restores
 from playground.client import commands
 from playground.client.local import Playground
 from playground.host import tools

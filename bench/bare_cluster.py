@@ -13,7 +13,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from etcd_resize.etcd.tuning import build_raft_log_settings
-from etcd_resize.model.prometheus import find_samples
+from etcd_resize.model.formats.prometheus import find_samples
 from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections, NoResponseError

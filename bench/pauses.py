@@ -19,8 +19,8 @@ from pathlib import Path
 from statistics import mean, median
 
 from bench.bare_cluster import TIMEOUT_SECONDS, BareCluster, BareMember, Variables, run_bare_cluster
+from bench.figures.sampling import rotate_for_round
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware, read_cpu_times
-from bench.sampling import rotate_for_round
 from etcd_resize.etcd.tuning import CATCH_UP_ENTRIES, HASH_CHECK_MINUTES
 from playground.host import tools
 from playground.load.connections import NoResponseError

@@ -194,10 +194,10 @@ def _run_command_and_report_errors(
     """
     record_run: Callable[[str], None] = lambda _: None  # noqa: E731
     # These imports load boto3, which takes a second. --help should not wait for it.
-    from etcd_resize_cli.cloud import denials  # noqa: PLC0415
-    from etcd_resize_cli.cloud.account import Account  # noqa: PLC0415
+    from etcd_resize_cli.cloud.session import denials  # noqa: PLC0415
+    from etcd_resize_cli.cloud.session.account import Account  # noqa: PLC0415
     from etcd_resize_cli.diagnosis import command_history  # noqa: PLC0415
-    from etcd_resize_cli.diagnosis.advice import look_up_runtime_remedy  # noqa: PLC0415
+    from etcd_resize_cli.diagnosis.remedies.advice import look_up_runtime_remedy  # noqa: PLC0415
     from etcd_resize_cli.samconfig import selection  # noqa: PLC0415
 
     denials.reset()
@@ -241,7 +241,7 @@ def _run_command_and_report_errors(
         for line in (*format_reading_hints(text), *getattr(error, "__notes__", ())):
             print(line, file=sys.stderr)
         if isinstance(error, UpdateError):
-            from etcd_resize_cli.diagnosis.next_step import fetch_advice  # noqa: PLC0415
+            from etcd_resize_cli.diagnosis.output.next_step import fetch_advice  # noqa: PLC0415
 
             if advice := fetch_advice(account, name, options.format_target()):
                 print(f"\n{advice}", file=sys.stderr)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.assignments import format_assignments, split_words
 from etcd_resize_cli.global_options import GlobalOptions
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from etcd_resize.model.text import QUOTED_TEXT_PATTERN
+from etcd_resize.model.formats.text import QUOTED_TEXT_PATTERN
 from etcd_resize_cli.global_options import GlobalOptions
 
 _AWS_COMMAND_PATTERN = r"(?:cloudformation|ec2|freetier|iam|route53|s3|s3api|secretsmanager|ssm) [a-z]"

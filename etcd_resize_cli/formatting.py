@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Sequence
 
-from etcd_resize.model.text import escape_text
+from etcd_resize.model.formats.text import escape_text
 from etcd_resize_cli.terminal import get_terminal_width
 
 COLUMN_GAP = "  "

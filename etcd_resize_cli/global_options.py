@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.text import format_command
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 
-from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.errors import CommandError
 
 ANNOUNCEMENT_SECONDS = 10.0

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Self
 
 from etcd_resize.model.dns import normalize_name
-from etcd_resize.model.recovery_preview import LEASES_AUTO
+from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER, AutomaticReplacement
 
 DEFAULT_MARKER = "blue"

@@ -6,7 +6,7 @@ import os
 import re
 from typing import Any
 
-from etcd_resize.model.text import QUOTED_TEXT_PATTERN
+from etcd_resize.model.formats.text import QUOTED_TEXT_PATTERN
 
 _PROGRAM = "(?:aws|etcd-resize|etcdctl|etcdutl|eval|export|kubectl|patronictl|pg_ctl|psql|sam|sudo|systemctl|terraform)"
 _LINE_START = r"(?:^|(?<=\x1b\[2K)) *"

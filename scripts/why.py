@@ -10,8 +10,8 @@ from collections.abc import Iterable
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.cloud.session.account import Account
 
 
 def format_failure_lines(failures: Iterable[StackFailure]) -> str:

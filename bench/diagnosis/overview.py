@@ -1,4 +1,4 @@
-"""Measure ``etcd-resize list`` and ``status`` with simulated network latency: ``python -m bench.overview``.
+"""Measure ``etcd-resize list`` and ``status`` with simulated network latency: ``python -m bench.diagnosis.overview``.
 
 The playground's responses for a cluster of three members are recorded once. They are then replayed to boto3 with a
 delay, so that the playground's own work is not measured. To simulate ten clusters, the same stack is listed ten
@@ -20,9 +20,9 @@ from botocore.awsrequest import AWSResponse
 from botocore.httpsession import URLLib3Session
 from urllib3 import HTTPResponse
 
-from bench.sampling import compute_spread, format_spread, rotate_for_round
+from bench.figures.sampling import compute_spread, format_spread, rotate_for_round
 from etcd_resize_cli.__main__ import main as run_command
-from etcd_resize_cli.cloud import stacks
+from etcd_resize_cli.cloud.cloudformation import stacks
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World

@@ -1,4 +1,4 @@
-"""Measure ``etcd-resize status`` against an earlier version, and with hanging members: ``python -m bench.status``.
+"""Measure ``etcd-resize status`` against an earlier version, and with hanging members: ``make bench-status``.
 
 Each version runs its own command against its own stack, in the same playground. The samples alternate, so that other
 load on the machine affects both versions equally.
@@ -15,7 +15,7 @@ from pathlib import Path
 from statistics import median
 
 from bench.baseline import build_cli_command, deploy_baseline, extract_baseline
-from bench.sampling import compute_spread, format_spread, rotate_for_round
+from bench.figures.sampling import compute_spread, format_spread, rotate_for_round
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.host import tools
@@ -80,7 +80,7 @@ def measure_with_hanging_members(world: World) -> float:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run both measurements, and return 1 if either misses its goal."""
-    parser = argparse.ArgumentParser(prog="python -m bench.status", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.diagnosis.status", description=__doc__)
     parser.add_argument(
         "--baseline", default="", help="a git revision to compare with, instead of the last release"
     )

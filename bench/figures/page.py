@@ -1,4 +1,4 @@
-"""Write the results of the last ``make bench`` into ``docs/contributing/benchmarks.md``: ``python -m bench.page``."""
+"""Write the results of the last ``make bench`` into ``docs/contributing/benchmarks.md``: ``make bench-page``."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bench.restore_profile import STEPS
-from bench.results import (
+from bench.figures.restore_profile import STEPS
+from bench.figures.results import (
     KEY_FIGURES,
     MAX_SAM_TO_COMMAND_RATIO,
     PROVIDER_MEGABYTES,
@@ -18,7 +18,7 @@ from bench.results import (
     SCRIPT_METHOD,
     STACK_METHOD,
 )
-from bench.sampling import format_spread
+from bench.figures.sampling import format_spread
 from playground.host import tools
 
 PAGE_FILE = tools.ROOT / "docs/contributing/benchmarks.md"
@@ -215,7 +215,7 @@ def replace_between_markers(
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Replace the tables on the page for which a benchmark run has results, and keep the other tables."""
-    parser = argparse.ArgumentParser(prog="python -m bench.page", description=main.__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.figures.page", description=main.__doc__)
     parser.add_argument(
         "result", type=Path, nargs="?", default=RESULT_FILE, help="the result file of the run"
     )

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
-from bench.sampling import compute_spread
+from bench.figures.sampling import compute_spread
 
 SCRIPT_METHOD, STACK_METHOD = "script", "stack"
 """The two methods of adding members."""

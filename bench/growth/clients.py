@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
-from bench.growth_methods import STEP_TIMEOUT_SECONDS, GrowthMeasurement
+from bench.growth.methods import STEP_TIMEOUT_SECONDS, GrowthMeasurement
 from playground.host.waiting import wait_until
 from playground.load.client_bundle import ClientBundleLoader
 from playground.load.connections import Connections

@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from bench.results import ETCD_RESIZE_COMMAND, SAM_COMMAND
-from bench.sampling import rotate_for_round
+from bench.figures.results import ETCD_RESIZE_COMMAND, SAM_COMMAND
+from bench.figures.sampling import rotate_for_round
 from playground.client.account import SAM_TIMEOUT_SECONDS, PlaygroundError
 from playground.client.local import Playground
 from playground.load.world import World

@@ -8,13 +8,13 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from bench import clients
 from bench.baseline import deploy_baseline, extract_baseline
-from bench.growth_methods import INITIAL_SIZE, GrowthMethod
-from bench.results import SCRIPT_METHOD, STACK_METHOD
-from bench.sampling import rotate_for_round
-from bench.script import ScriptMethod
-from bench.stack import StackMethod
+from bench.figures.results import SCRIPT_METHOD, STACK_METHOD
+from bench.figures.sampling import rotate_for_round
+from bench.growth import clients
+from bench.growth.methods import INITIAL_SIZE, GrowthMethod
+from bench.growth.script import ScriptMethod
+from bench.growth.stack import StackMethod
 from playground.client.local import Playground
 from playground.load.world import World
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from bench import clients
-from bench.growth_methods import (
+from bench.growth import clients
+from bench.growth.methods import (
     INITIAL_SIZE,
     STEP_TIMEOUT_SECONDS,
     TARGET_SIZE,

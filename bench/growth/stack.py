@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from bench import clients
-from bench.growth_methods import (
+from bench.growth import clients
+from bench.growth.methods import (
     INITIAL_SIZE,
     STEP_TIMEOUT_SECONDS,
     TARGET_SIZE,

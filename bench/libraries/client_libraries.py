@@ -1,7 +1,7 @@
 """Measure what client libraries with default settings see while the cluster changes: ``make bench-clients``.
 
-The programs in ``bench.client_programs`` keep running from one step to the next, as applications do. After a step,
-only a program that has lost its lease or its watch is restarted, so that the next step can measure both again.
+The programs in ``bench.libraries.client_programs`` keep running from one step to the next, as applications do. After a
+step, only a program that has lost its lease or its watch is restarted, so that the next step can measure both again.
 
 The history is compacted before each step, as it would be for an application that has been running for hours.
 """
@@ -25,7 +25,9 @@ from typing import TypeAlias
 from rich.console import Console
 
 from bench.__main__ import make_progress_printer
-from bench.client_results import (
+from bench.figures.page import replace_between_markers
+from bench.host import add_directory_option, create_working_folder, describe_host_hardware
+from bench.libraries.client_results import (
     MAX_GAP_SECONDS,
     Event,
     Measurement,
@@ -33,8 +35,6 @@ from bench.client_results import (
     render_table,
     summarize_writes,
 )
-from bench.host import add_directory_option, create_working_folder, describe_host_hardware
-from bench.page import replace_between_markers
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -48,7 +48,7 @@ from scripts.tools.etcd import run_go_build
 
 Command: TypeAlias = Sequence[str | Path]
 
-PROGRAMS_DIR = tools.ROOT / "bench/client_programs"
+PROGRAMS_DIR = tools.ROOT / "bench/libraries/client_programs"
 PAGE_FILE = tools.ROOT / "docs/contributing/benchmarks.md"
 TABLE_MARKER = "<!-- figures: written by make bench-clients OPTIONS=--write-page -->"
 STACK_NAME, INITIAL_SIZE = "etcd", 3
@@ -98,11 +98,11 @@ def _get_node_command(_folder: Path) -> Command:
 def _get_etcd3_command(_folder: Path) -> Command:
     # The protobuf code of etcd3 is too old for the default implementation.
     protobuf = "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python"
-    return ["env", protobuf, sys.executable, "-m", "bench.client_programs.with_etcd3"]
+    return ["env", protobuf, sys.executable, "-m", "bench.libraries.client_programs.with_etcd3"]
 
 
 def _get_etcd3gw_command(_folder: Path) -> Command:
-    return [tools.find_client_program("python"), "-m", "bench.client_programs.with_etcd3gw"]
+    return [tools.find_client_program("python"), "-m", "bench.libraries.client_programs.with_etcd3gw"]
 
 
 LIBRARIES = {
@@ -354,7 +354,7 @@ def _render_report(measurements: Sequence[Measurement], options: argparse.Namesp
 
 def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m bench.client_libraries",
+        prog="python -m bench.libraries.client_libraries",
         description="Measure what client libraries with default settings see while the cluster changes.",
         epilog=f"Exit status: 0 if no lease was lost, no write failed and no gap exceeded {MAX_GAP_SECONDS:g} s, 1"
         " otherwise. The exceptions are a write that etcd drops when the leadership moves, and a step to one member.",

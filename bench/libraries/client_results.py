@@ -1,4 +1,4 @@
-"""Turn the output of the programs in ``bench.client_programs`` into the figures of ``make bench-clients``."""
+"""Turn the output of the programs in ``bench.libraries.client_programs`` into the figures of ``make bench-clients``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from bench.page import format_rows
+from bench.figures.page import format_rows
 
 MAX_GAP_SECONDS = 2.0
 """The goal for the time between two successful writes."""

@@ -27,8 +27,8 @@ import yaml
 from rich.console import Console
 
 from bench.__main__ import make_progress_printer
+from bench.figures.page import format_rows
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware
-from bench.page import format_rows
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -438,7 +438,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
 
 def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m bench.patroni",
+        prog="python -m bench.libraries.patroni",
         description="Count the primaries that Patroni demotes while the stack changes its etcd.",
         epilog="Exit status: 0 if no primary was demoted, 1 otherwise.",
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,

@@ -30,9 +30,9 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.results import MEGABYTES_PER_VCPU, PROVIDER_MEGABYTES
-from bench.sampling import compute_spread, format_spread, rotate_for_round
-from bench.snapshot_check import TRANSACTION_KEYS, write_keys
+from bench.figures.results import MEGABYTES_PER_VCPU, PROVIDER_MEGABYTES
+from bench.figures.sampling import compute_spread, format_spread, rotate_for_round
+from bench.snapshots.snapshot_check import TRANSACTION_KEYS, write_keys
 from etcd_resize.model.membership import Identity, build_client_url
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.model.specs import MemberSpec
@@ -40,9 +40,9 @@ from etcd_resize.planning.recovery.prefix_restore import compute_range_end
 from playground.host import tools
 from playground.host.threads import StoppableThread
 from playground.host.waiting import wait_until
-from tests.support.fakes.aws import FakeInstances
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.services.aws import FakeInstances
+from tests.support.fakes.services.bucket import FakeBucket
 from tests.support.processes.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment
 from tests.support.processes.prefix_restore import RestoreRun
 from tests.support.processes.process_stack import create_services_for_cluster, create_services_with_fake_aws
@@ -242,7 +242,7 @@ def print_results(functions: Sequence[Measurement], manual: Sequence[Measurement
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark. Return 1 if keys are missing, a client's write has failed, or the memory does not suffice."""
-    parser = argparse.ArgumentParser(prog="python -m bench.prefix_restore", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.restores.prefix_restore", description=__doc__)
     parser.add_argument("--keys", type=int, default=100_000, help="under the prefix (default: %(default)s)")
     parser.add_argument("--other-keys", type=int, default=640_000, help="(default: %(default)s)")
     parser.add_argument(

@@ -16,13 +16,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bench import clients
 from bench.baseline import build_cli_command, deploy_baseline, extract_baseline
-from bench.restore_profile import CpuSample, build_profile
-from bench.restore_script import TIMEOUT_SECONDS, RestoreScript
-from bench.results import KMS_KEY_METHOD, SCRIPT_METHOD, STACK_METHOD
-from bench.rounds import STACK_PARAMETERS
-from bench.sampling import rotate_for_round
+from bench.figures.restore_profile import CpuSample, build_profile
+from bench.figures.results import KMS_KEY_METHOD, SCRIPT_METHOD, STACK_METHOD
+from bench.figures.sampling import rotate_for_round
+from bench.growth import clients
+from bench.growth.rounds import STACK_PARAMETERS
+from bench.restores.restore_script import TIMEOUT_SECONDS, RestoreScript
 from etcd_resize.etcd.client import create_client
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from bench import clients
-from bench.rounds import STACK_PARAMETERS
+from bench.growth import clients
+from bench.growth.rounds import STACK_PARAMETERS
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until

@@ -20,16 +20,16 @@ from pathlib import Path
 from statistics import median
 
 from bench.baseline import extract_baseline
+from bench.figures.page import format_rows
+from bench.figures.results import MEGABYTES_PER_VCPU
+from bench.figures.sampling import compute_spread, format_spread, rotate_for_round
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware
-from bench.page import format_rows
-from bench.results import MEGABYTES_PER_VCPU
-from bench.s3_stub import S3Stub, run_s3_stub
-from bench.sampling import compute_spread, format_spread, rotate_for_round
+from bench.snapshots.s3_stub import S3Stub, run_s3_stub
 from etcd_resize.etcd.client import EtcdClient, create_client
 from etcd_resize.etcd.client.maintenance import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.etcd.proxy_operations import EtcdAccess, ProxyEvent, StoreSnapshot
+from etcd_resize.model.formats.serialization import to_dict, to_json
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.serialization import to_dict, to_json
 from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from playground.host import tools
 from playground.host.waiting import wait_until
@@ -221,7 +221,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m bench.snapshot",
+        prog="python -m bench.snapshots.snapshot",
         description=__doc__,
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )

@@ -24,10 +24,10 @@ from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 
-from bench.results import MEGABYTES_PER_VCPU
+from bench.figures.results import MEGABYTES_PER_VCPU
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import snapshot_check
-from etcd_resize.planning.check_memory import MEGABYTE, NEW_STACK_MB
+from etcd_resize.planning.maintenance.check_memory import MEGABYTE, NEW_STACK_MB
 from playground.host import tools
 
 TIMEOUT_SECONDS = 900
@@ -100,7 +100,7 @@ def measure_snapshot_check(snapshot: Path, version: str, memory_mb: int) -> tupl
     """
     from tests.support.machines.memory_limit import create_memory_cgroup  # noqa: PLC0415 - the measured process must not load pytest
 
-    command = [sys.executable, "-m", "bench.snapshot_check", f"--check={snapshot}"]
+    command = [sys.executable, "-m", "bench.snapshots.snapshot_check", f"--check={snapshot}"]
     command += [f"--etcd={version}", f"--memory={memory_mb}"]
     peak, before = 0, os.times()
     with create_memory_cgroup(memory_mb) as processes:
@@ -163,7 +163,7 @@ def main() -> None:
 
     With ``--check``, verify a single snapshot and print the result instead.
     """
-    parser = argparse.ArgumentParser(prog="python -m bench.snapshot_check", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.snapshots.snapshot_check", description=__doc__)
     parser.add_argument(
         "--etcd", default=tools.DEFAULT_ETCD_VERSION, help="the version of etcd (default: %(default)s)"
     )

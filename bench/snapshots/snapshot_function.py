@@ -1,4 +1,4 @@
-"""Run the code of a Lambda function for ``bench.snapshot``, in a process of its own, as after a cold start.
+"""Run the code of a Lambda function for ``bench.snapshots.snapshot``, in a process of its own, as after a cold start.
 
 With the argument ``list``, this searches the newest snapshot as the health function does. Otherwise, the standard input
 is an event for the proxy function. The output is the peak resident memory in KiB.

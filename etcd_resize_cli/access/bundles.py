@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from etcd_resize.model.text import escape_text
+from etcd_resize.model.formats.text import escape_text
 from etcd_resize_cli import formatting
 from etcd_resize_cli.access.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from etcd_resize_cli.errors import CommandError

@@ -13,14 +13,14 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.model.certificates.pem import have_same_certificates, normalize_blocks
 from etcd_resize.model.membership import parse_host
-from etcd_resize.model.pem import have_same_certificates, normalize_blocks
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, FolderStore
 from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.config_folder import get_config_folder
-from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.config_folder import get_config_folder
 from etcd_resize_cli.errors import CommandError
 
 OWNER_FILE_NAME = "account"

@@ -10,18 +10,18 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from etcd_resize.model import maintenance_operations as operations
-from etcd_resize.model.text import escape_text, format_command, format_name
-from etcd_resize.planning.users import ROOT_ACCESS, get_reserved_user_names
+from etcd_resize.model.formats.text import escape_text, format_command, format_name
+from etcd_resize.model.maintenance import maintenance_operations as operations
+from etcd_resize.planning.access.users import ROOT_ACCESS, get_reserved_user_names
 from etcd_resize_cli import formatting
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.client_certificates import Application
 from etcd_resize_cli.access.secrets_manager import Secret
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
-from etcd_resize_cli.cloud.invocations import send_request
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import confirm_with_stack_name

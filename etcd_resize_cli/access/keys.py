@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from etcd_resize.model import der
+from etcd_resize.model.formats import der
 
 CA_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.pem", "client.pem", "client-key.pem"
 

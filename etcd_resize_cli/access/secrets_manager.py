@@ -11,10 +11,10 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, DEFAULT_INSTALL_PATH, KeyCheck
 from etcd_resize_cli.access.keys import KEY_FILE
-from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.errors import CommandError
 
 OWNER_KEY = "client"

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from etcd_resize.model.adoption import (
+from etcd_resize.model.health.report import HealthReport
+from etcd_resize.model.maintenance.adoption import (
     CLIENT_WINDOW_SECONDS,
     SHARED_CA_WARNING,
     AdoptionSurvey,
     ClientTraffic,
 )
 from etcd_resize.model.membership import format_hex_id
-from etcd_resize.model.report import HealthReport
-from etcd_resize.planning.join_version import describe_final_upgrade
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis.v2_keys import describe_snapshot_gap
+from etcd_resize.planning.adoption.join_version import describe_final_upgrade
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.diagnosis.output.v2_keys import describe_snapshot_gap
 
 
 def describe_adoption(stack: Stack, survey: AdoptionSurvey) -> Iterator[str]:

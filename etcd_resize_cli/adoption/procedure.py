@@ -9,20 +9,20 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from etcd_resize.aws import NOT_TERMINATED_FILTER, PROVIDER_TAG, STACK_ID_TAG, find_instances
-from etcd_resize.model import maintenance_operations as operations
-from etcd_resize.model.adoption import AdoptionSurvey
-from etcd_resize.model.operation import ResponseT
-from etcd_resize.planning.adoption import find_obstacles, find_risks
+from etcd_resize.model.formats.operation import ResponseT
+from etcd_resize.model.maintenance import maintenance_operations as operations
+from etcd_resize.model.maintenance.adoption import AdoptionSurvey
+from etcd_resize.planning.adoption.old_members import find_obstacles, find_risks
 from etcd_resize_cli.adoption.preview import describe_adoption, describe_lasting_effects, describe_traffic
-from etcd_resize_cli.cloud.endpoints import get_endpoints_and_warn_about_addresses
-from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
-from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_updatable
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis.summary import format_outdated_members_notice
+from etcd_resize_cli.diagnosis.output.summary import format_outdated_members_notice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair.progress import show_progress
+from etcd_resize_cli.repair.messages.progress import show_progress
 
 
 @dataclass(frozen=True)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 
 from etcd_resize.aws import paginate
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 
 
 def describe_alarm_topic(account: Account, stack: Stack) -> AlarmTopic:

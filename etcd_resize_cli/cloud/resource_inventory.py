@@ -18,16 +18,18 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import get_error_code, paginate
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import REPAIR_COMMAND, Problem
-from etcd_resize.model.stack_status import StackStatus, WayOut
-from etcd_resize_cli.cloud import denials, dns_records, image_parameter, security_groups
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.security_rules import RuleAudit
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize.model.aws.stack_status import StackStatus, WayOut
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     fetch_processed_template,
     find_stack,
 )
+from etcd_resize_cli.cloud.ec2 import image_parameter
+from etcd_resize_cli.cloud.network import dns_records, security_groups
+from etcd_resize_cli.cloud.network.security_rules import RuleAudit
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 
 FUNCTION_TYPE, ALARM_TYPE, KMS_KEY_TYPE = "AWS::Lambda::Function", "AWS::CloudWatch::Alarm", "AWS::KMS::Key"
 BUCKET_TYPE, HOSTED_ZONE_TYPE, S3_ENDPOINT_TYPE = (

@@ -15,12 +15,13 @@ from typing import TypeVar
 from rich.console import Console
 
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.stack_status import Phase, StackStatus
-from etcd_resize_cli.cloud import denials, events
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.function_logs import StepReader, format_progress_line
-from etcd_resize_cli.cloud.outages import OUTAGE_TIMEOUT_SECONDS, read_through_outage
-from etcd_resize_cli.cloud.stacks import Stack, describe_stack
+from etcd_resize.model.aws.stack_status import Phase, StackStatus
+from etcd_resize_cli.cloud.cloudformation import events
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, describe_stack
+from etcd_resize_cli.cloud.functions.function_logs import StepReader, format_progress_line
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.outages import OUTAGE_TIMEOUT_SECONDS, read_through_outage
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 

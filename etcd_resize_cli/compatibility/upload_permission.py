@@ -6,14 +6,14 @@ from contextlib import suppress
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.roles import (
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.iam.roles import (
     OUTDATED_ROLE_PROBLEM,
     ROLE_COMMAND,
     find_service_role,
     get_declared_role_revision,
 )
-from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.compatibility.role_revision import get_template_release
 from etcd_resize_cli.errors import CommandError
 

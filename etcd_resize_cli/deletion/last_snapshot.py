@@ -14,31 +14,34 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import format_aws_error
 from etcd_resize.errors import REPAIR_COMMAND, Problem
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.maintenance_operations import CreateSnapshot
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.versions import parse_release_number
+from etcd_resize.model.health.report import UNAVAILABLE, HealthReport, StoredMember
+from etcd_resize.model.maintenance.maintenance_operations import CreateSnapshot
 from etcd_resize.model.records import RecoveryRecord
-from etcd_resize.model.recovery_preview import RecoverySource
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.model.report import UNAVAILABLE, HealthReport, StoredMember
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.model.versions import parse_release_number
-from etcd_resize.planning.deletion import (
+from etcd_resize.planning.deletion.departure import DeparturePlan, may_be_shared, plan_departure
+from etcd_resize.planning.deletion.last_snapshot import (
     DeletionEvidence,
     DeletionPlan,
     list_snapshot_candidates,
     plan_deletion,
 )
-from etcd_resize.planning.departure import DeparturePlan, may_be_shared, plan_departure
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
-from etcd_resize_cli.cloud import denials, resource_inventory, snapshots
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud import resource_inventory
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory
-from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.s3 import snapshots
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.compatibility.role_revision import get_template_release
 from etcd_resize_cli.deletion.saved_data import describe_contents, read_catalog
-from etcd_resize_cli.diagnosis import members, v2_keys
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.output import v2_keys
 from etcd_resize_cli.errors import CommandError
 
 RESOURCES_NEEDED_FOR_DELETION = {

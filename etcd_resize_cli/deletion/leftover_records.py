@@ -20,13 +20,13 @@ from etcd_resize.aws.queries import (
     list_domain_records,
 )
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
+from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.dns import DnsRecord, MemberNames, get_record_values
-from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import Identity
-from etcd_resize.planning.dns import find_member_records
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.planning.network.dns import find_member_records
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deletion.unsaved_data import read_own_state
 from etcd_resize_cli.diagnosis.members import ADDRESS_FILTER
 

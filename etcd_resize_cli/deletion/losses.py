@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.planning.deletion import list_comparable_members
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.planning.deletion.last_snapshot import list_comparable_members
 from etcd_resize.planning.health.assessment import Assessment, Condition, Role, join_names
 from etcd_resize.planning.safety import Risk, judge_stop
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deletion import saved_data, unsaved_data
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.membership import PEER_PORT, build_client_url
 from etcd_resize.model.records import State
-from etcd_resize.model.text import format_command
-from etcd_resize.planning.advertised_urls import select_remote_urls
 from etcd_resize.planning.health.assessment import Quorum
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.planning.network.advertised_urls import select_remote_urls
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 
 COST_OF_REMAINING_VOTERS = (

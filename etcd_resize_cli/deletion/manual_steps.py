@@ -9,16 +9,16 @@ from typing import TypeAlias
 
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.errors import FAILED_DELETION_PAGE
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.membership import build_client_url
-from etcd_resize.model.snapshots import SNAPSHOTS_PREFIX
-from etcd_resize.model.text import format_command
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
 from etcd_resize.planning.recovery.sources import find_current_members
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.resource_inventory import KMS_KEY_TYPE
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 from etcd_resize_cli.deletion.manual_removal import COST_OF_REMAINING_VOTERS, build_removal_step
 from etcd_resize_cli.deletion.snapshot_key import find_key_error

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize.model.snapshots import SNAPSHOTS_PREFIX
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deletion.saved_data import read_catalog
 from etcd_resize_cli.deletion.unsaved_data import read_own_state
 from etcd_resize_cli.errors import CommandError

@@ -11,19 +11,20 @@ from rich.console import Console
 
 from etcd_resize.aws import format_aws_error
 from etcd_resize.errors import DELETE_COMMAND, FAILED_DELETION_REMEDY
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.health.report import UNAVAILABLE
 from etcd_resize.model.records import State
-from etcd_resize.model.report import UNAVAILABLE
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.planning.deletion import find_threat_to_foreign_voters
+from etcd_resize.planning.deletion.last_snapshot import find_threat_to_foreign_voters
 from etcd_resize.planning.health.assessment import Assessment
-from etcd_resize_cli.cloud import denials, instance_power
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.cloudformation.retained_resources import build_retain_option
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
+from etcd_resize_cli.cloud.ec2 import instance_power
+from etcd_resize_cli.cloud.iam.roles import ROLE_COMMAND, ROLE_NAME
 from etcd_resize_cli.cloud.resource_inventory import list_resources
-from etcd_resize_cli.cloud.retained_resources import build_retain_option
-from etcd_resize_cli.cloud.roles import ROLE_COMMAND, ROLE_NAME
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.deletion import (
     last_snapshot,
     leftover_records,
@@ -34,15 +35,18 @@ from etcd_resize_cli.deletion import (
     unsaved_data,
 )
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
-from etcd_resize_cli.deployment import failure_report, hcl, service_roles
-from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
+from etcd_resize_cli.deployment import hcl
+from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
+from etcd_resize_cli.deployment.messages import failure_report
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.diagnosis import leftovers, members
 from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair import cluster_repair, member_stacks
+from etcd_resize_cli.repair import cluster_repair
+from etcd_resize_cli.repair.stack import member_stacks
 
 
 def delete_cluster(

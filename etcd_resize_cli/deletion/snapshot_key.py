@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from etcd_resize.aws.bucket import SnapshotStore
 from etcd_resize.errors import Refused
-from etcd_resize.model.snapshots import SNAPSHOTS_PREFIX
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 
 
 def find_key_error(account: Account, stack: Stack, bucket: str) -> Refused | None:

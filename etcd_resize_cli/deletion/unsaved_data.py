@@ -10,16 +10,17 @@ from collections.abc import Iterable
 
 from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize.errors import Refused
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.health_history import HealthHistory
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.records import State
-from etcd_resize_cli.cloud import denials, snapshots
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.cloud.stored_state import open_state_store
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.ec2.power_failures import STOP_TIMEOUT_SECONDS
+from etcd_resize_cli.cloud.s3 import snapshots
+from etcd_resize_cli.cloud.s3.stored_state import open_state_store
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError

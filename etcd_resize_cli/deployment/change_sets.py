@@ -22,14 +22,10 @@ from etcd_resize.aws import (
     parse_tags,
 )
 from etcd_resize.errors import FAILED_DELETION_REMEDY
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import denials, image_parameter, networks, outages
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty
-from etcd_resize_cli.cloud.stack_failures import find_validation_failures
-from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize_cli.cloud.cloudformation.stack_failures import find_validation_failures
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     find_deleted_failed_stack,
     find_stack,
@@ -37,23 +33,23 @@ from etcd_resize_cli.cloud.stacks import (
     require_cluster_stack,
     require_updatable,
 )
+from etcd_resize_cli.cloud.ec2 import image_parameter
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, fetch_report_or_empty
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.session import denials, outages
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.command_line import CommandLine
-from etcd_resize_cli.deployment import (
-    existing_cluster,
-    parameters,
-    preflight,
-    preview,
-    release_template,
-    replacement,
-    risks,
-)
+from etcd_resize_cli.deployment import parameters, release_template, replacement
+from etcd_resize_cli.deployment.checks import preflight
+from etcd_resize_cli.deployment.checks.release_change import find_release_change
+from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.drift import Drift, print_samconfig_note
-from etcd_resize_cli.deployment.failure_report import (
+from etcd_resize_cli.deployment.messages import existing_cluster, preview, risks
+from etcd_resize_cli.deployment.messages.failure_report import (
     explain_failures,
     explain_last_failure,
 )
-from etcd_resize_cli.deployment.release_change import find_release_change
-from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
 from etcd_resize_cli.diagnosis.actions import build_protection_action, format_actions
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError

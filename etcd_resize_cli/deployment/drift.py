@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from etcd_resize.aws import parse_tags
+from etcd_resize.model.formats.text import format_command, format_name
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.model.text import format_command, format_name
 from etcd_resize_cli.assignments import format_assignments
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions

@@ -8,7 +8,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from etcd_resize.etcd.options import remove_option_punctuation
-from etcd_resize.model.text import QUOTE_CHARACTERS, describe_refused_character
+from etcd_resize.model.formats.text import QUOTE_CHARACTERS, describe_refused_character
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.errors import CommandError
 

@@ -6,18 +6,22 @@ import re
 from collections.abc import Callable, Mapping
 
 from etcd_resize.aws import parse_tags
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud import networks, roles, uploads
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     find_stack,
     require_cluster_stack,
     require_operable,
 )
-from etcd_resize_cli.deployment import preflight, release_template, service_roles
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
+from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.deployment.parameters import check_allowed_values
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.assignments import split_words
-from etcd_resize_cli.cloud import networks, roles, uploads
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     find_stack,
     require_cluster_stack,
     require_updatable,
 )
-from etcd_resize_cli.deployment import hcl, release_template, service_roles
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment import hcl, release_template
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
 
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.versions import parse_version
+from etcd_resize.model.formats.versions import parse_version
 from etcd_resize_cli.errors import CommandError
 
 FULL_VERSION_PATTERN = r"[vV]?\d+\.\d+\.\d+"

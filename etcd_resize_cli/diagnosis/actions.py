@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import chain, pairwise
 
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.assignments import format_assignments, split_words
 
 PROGRAM = "etcd-resize"

@@ -11,8 +11,8 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
-from etcd_resize_cli.cloud import config_folder
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session import config_folder
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.errors import CommandError
 

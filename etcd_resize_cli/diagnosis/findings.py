@@ -8,7 +8,7 @@ from enum import IntEnum, auto
 from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
-from etcd_resize.model.text import escape_text
+from etcd_resize.model.formats.text import escape_text
 from etcd_resize_cli.diagnosis.actions import Action, ExternalCommand, format_actions, parse_actions
 
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
-from etcd_resize.model.denials import sanitize_aws_message
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.aws.denials import sanitize_aws_message
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 
 

@@ -20,12 +20,12 @@ from etcd_resize.aws import (
     parse_tags,
 )
 from etcd_resize.aws.queries import is_from_nested_stack
-from etcd_resize.model.instances import TERMINATED, MemberInstance
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.instances import TERMINATED, MemberInstance
+from etcd_resize.model.health.report import (
     StoredMember,
 )
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 
 ADDRESS_FILTER = "network-interface.addresses.private-ip-address"
 """The filter of DescribeInstances that matches any private address of an instance."""

@@ -13,30 +13,34 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize import errors
 from etcd_resize.aws import is_permanent_error
 from etcd_resize.aws.queries import fetch_console_output
-from etcd_resize.model.console import find_failure_line
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.console import find_failure_line
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.health.report import (
     HEALTHY,
     HealthReport,
 )
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.planning.dns import RecordChanges
 from etcd_resize.planning.health.assessment import (
     assess_cluster,
 )
 from etcd_resize.planning.health.slowness import assess_slowness
-from etcd_resize_cli.cloud import denials, dns_records, job_logs, monitoring, resource_inventory
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize.planning.network.dns import RecordChanges
+from etcd_resize_cli.cloud import monitoring, resource_inventory
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
-from etcd_resize_cli.cloud.invocations import fetch_health_report
-from etcd_resize_cli.cloud.snapshots import list_snapshots
-from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions import job_logs
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
+from etcd_resize_cli.cloud.network import dns_records
+from etcd_resize_cli.cloud.s3.snapshots import list_snapshots
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis import members, missing_grants, outdated_role
-from etcd_resize_cli.diagnosis.advice import look_up_remedy, look_up_runtime_remedy
+from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.checks import jobs, ownership
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
+from etcd_resize_cli.diagnosis.remedies import missing_grants, outdated_role
+from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy, look_up_runtime_remedy
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError

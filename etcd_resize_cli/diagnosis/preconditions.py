@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from etcd_resize.model.stack_status import Allows
+from etcd_resize.model.aws.stack_status import Allows
 from etcd_resize.planning.health.assessment import Role, join_names
-from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
+from etcd_resize.planning.maintenance.restarts import RestartRefusal, plan_next_restart
 from etcd_resize.planning.rules import find_members_that_block_joins, has_quota_headroom
 from etcd_resize.planning.safety import judge_removal, judge_stop
 from etcd_resize_cli.assignments import split_words

@@ -20,16 +20,16 @@ from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.membership import strip_member_ids
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, parse_first_step_from_log_line
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import StackEvent, is_operation_start
-from etcd_resize_cli.cloud.function_logs import (
+from etcd_resize_cli.cloud.cloudformation.events import StackEvent, is_operation_start
+from etcd_resize_cli.cloud.cloudformation.stacks import CLUSTER_RESOURCE_TYPE, Stack
+from etcd_resize_cli.cloud.functions.function_logs import (
     LOG_PREFIX_PATTERN,
     StepReader,
     fetch_log_events,
     format_progress_line,
 )
-from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE, Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 
 WAIT_STEP = "wait"
 _VERBS = {"CREATE_IN_PROGRESS": "creating", "DELETE_IN_PROGRESS": "deleting"}

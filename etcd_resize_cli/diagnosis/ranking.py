@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from etcd_resize.model.stack_status import WayOut
+from etcd_resize.model.aws.stack_status import WayOut
 from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (

@@ -7,24 +7,24 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.jobs import Job, JobFailure
-from etcd_resize.model.membership import PEER_PORT
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.health.report import (
     DEGRADED,
     HEALTHY,
     HealthReport,
 )
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.planning.dns import RecordChanges
+from etcd_resize.model.maintenance.jobs import Job, JobFailure
+from etcd_resize.model.membership import PEER_PORT
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
 )
 from etcd_resize.planning.health.slowness import Slowness, assess_slowness
 from etcd_resize.planning.health.startup import PendingStart, find_pending_start
+from etcd_resize.planning.network.dns import RecordChanges
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
-from etcd_resize_cli.cloud.security_rules import Rule
+from etcd_resize_cli.cloud.network.security_rules import Rule
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.stack_parameters import StackParameters
 

@@ -8,7 +8,7 @@ from etcd_resize.etcd.tuning import (
     is_quota_larger_than_memory,
 )
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
-from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import find_volume_size_error
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.stack_parameters import StackParameters

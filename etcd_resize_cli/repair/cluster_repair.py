@@ -11,10 +11,10 @@ from rich.console import Console
 
 from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
-from etcd_resize.model.certificate_operations import RenewStackCertificates
-from etcd_resize.model.instances import TERMINATED
-from etcd_resize.model.jobs import Job
-from etcd_resize.model.maintenance_operations import CheckHealth, DefragmentAll
+from etcd_resize.model.aws.instances import TERMINATED
+from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
+from etcd_resize.model.maintenance.jobs import Job
+from etcd_resize.model.maintenance.maintenance_operations import CheckHealth, DefragmentAll
 from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
@@ -22,12 +22,15 @@ from etcd_resize.planning.health.assessment import (
     assess_cluster,
 )
 from etcd_resize.planning.safety import choose_successor
-from etcd_resize_cli.cloud import denials, image_parameter, instance_power, job_logs, monitoring
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud import monitoring
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_stack
+from etcd_resize_cli.cloud.ec2 import image_parameter, instance_power
+from etcd_resize_cli.cloud.functions import job_logs
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
-from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis.actions import REPAIR
 from etcd_resize_cli.diagnosis.checks.database import check_database_space
 from etcd_resize_cli.diagnosis.checks.members import find_removable_foreign_members
@@ -36,9 +39,10 @@ from etcd_resize_cli.diagnosis.observation import observe_cluster
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair import fencing, member_stacks
-from etcd_resize_cli.repair.cluster_connection import ClusterConnection
-from etcd_resize_cli.repair.state_repair import Repair
+from etcd_resize_cli.repair import fencing
+from etcd_resize_cli.repair.stack import member_stacks
+from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
+from etcd_resize_cli.repair.state.state_repair import Repair
 from etcd_resize_cli.restart.gate import open_gate
 
 ELECTION_TIMEOUT_SECONDS = 30.0

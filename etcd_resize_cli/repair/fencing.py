@@ -8,14 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import format_tags
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.planning.recovery.fencing import ABANDONED_TAG
-from etcd_resize_cli.cloud import denials, instance_power, power_failures
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS
+from etcd_resize_cli.cloud.ec2 import instance_power, power_failures
+from etcd_resize_cli.cloud.ec2.power_failures import STOP_TIMEOUT_SECONDS
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.checks.quorum import find_unfenced_instances
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.repair.state_repair import Repair
+from etcd_resize_cli.repair.state.state_repair import Repair
 
 FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
 """How long to wait for a stop if AWS reports that the zone has failed, or if the last stop has failed."""

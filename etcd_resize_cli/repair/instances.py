@@ -12,23 +12,23 @@ from concurrent.futures import ThreadPoolExecutor
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
-from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstance
-from etcd_resize.model.membership import Identity
-from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstance
+from etcd_resize.model.health.report import (
     StoredMember,
 )
-from etcd_resize_cli.cloud import instance_power, power_failures
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.outages import RETRY_PAUSE_SECONDS
+from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.ec2 import instance_power, power_failures
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.outages import RETRY_PAUSE_SECONDS
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.repair import fencing
-from etcd_resize_cli.repair.cluster_connection import create_etcd_proxy_client
-from etcd_resize_cli.repair.progress import show_progress
+from etcd_resize_cli.repair.messages.progress import show_progress
+from etcd_resize_cli.repair.state.cluster_connection import create_etcd_proxy_client
 
 SERVER_ERROR_RETRY_SECONDS = 60.0
 """How long a restart is attempted while EC2 answers with server errors, although it reports no failure of the zone."""

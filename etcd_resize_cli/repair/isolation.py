@@ -8,7 +8,7 @@ from functools import partial
 from etcd_resize.planning.health.assessment import join_names
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.state_repair import Repair
+from etcd_resize_cli.repair.state.state_repair import Repair
 
 
 def plan_isolation(

@@ -13,37 +13,42 @@ from rich.console import Console
 
 from etcd_resize.aws.encryption import translate_data_errors
 from etcd_resize.errors import Refused
-from etcd_resize.model.certificate_operations import RenewStackCertificates
-from etcd_resize.model.divergence import IsolationRequest
+from etcd_resize.model.aws.stack_status import WayOut
+from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
+from etcd_resize.model.formats.s3_uris import get_file_name, parse_s3_uri
+from etcd_resize.model.health.divergence import IsolationRequest
+from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.records import State
-from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
-from etcd_resize.model.report import HealthReport
-from etcd_resize.model.s3_uris import get_file_name, parse_s3_uri
-from etcd_resize.model.stack_status import WayOut
+from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
 )
-from etcd_resize_cli.cloud import denials, resource_inventory, stored_state
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud import resource_inventory
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.resource_inventory import Inventory
+from etcd_resize_cli.cloud.s3 import stored_state
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher, poll_until
-from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis import observation, outdated_role
+from etcd_resize_cli.diagnosis import observation
+from etcd_resize_cli.diagnosis.remedies import outdated_role
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair import cluster_repair, missing_resources, rollback, state_repair
-from etcd_resize_cli.repair.cluster_connection import ClusterConnection
+from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
-from etcd_resize_cli.repair.progress import show_progress
-from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
+from etcd_resize_cli.repair.messages.progress import show_progress
+from etcd_resize_cli.repair.stack import missing_resources, rollback
+from etcd_resize_cli.repair.state import state_repair
+from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
+from etcd_resize_cli.repair.state.state_repair import Repair, StateDiagnosis
 
 
 class StackOperations:

@@ -13,21 +13,21 @@ from uuid import uuid4
 from botocore.exceptions import ClientError
 
 from etcd_resize.errors import REPAIR_COMMAND, Refused
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.health.report import (
+    HealthReport,
+    StoredMember,
+)
 from etcd_resize.model.instance_status import READY, UNREACHABLE
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.recovery_preview import (
+from etcd_resize.model.recovery.preview import (
     LEASES_AUTO,
     LEASES_REVOKE,
     LeaseSummary,
     RecoveryPreview,
     RecoverySource,
 )
-from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
+from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.model.report import (
-    HealthReport,
-    StoredMember,
-)
 from etcd_resize.planning.health.assessment import (
     Quorum,
 )
@@ -45,12 +45,12 @@ from etcd_resize.planning.recovery.sources import (
     indicates_damaged_data,
     may_indicate_damaged_data,
 )
-from etcd_resize_cli.cloud.invocations import fetch_report_or_empty
-from etcd_resize_cli.diagnosis import v2_keys
+from etcd_resize_cli.cloud.functions.invocations import fetch_report_or_empty
+from etcd_resize_cli.diagnosis.output import v2_keys
 from etcd_resize_cli.errors import CommandError, FunctionTimeoutError
 from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.messages import client_advice, confirmation
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.revival import try_regain_quorum
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 
 from etcd_resize.gate import Gate
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.instance_status import UNREACHABLE
-from etcd_resize.model.instances import MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
@@ -22,8 +22,8 @@ from etcd_resize.planning.health.startup import (
     find_pending_start,
     find_start_beside_unseen_quorum,
 )
+from etcd_resize.planning.maintenance.restarts import explain_wait_for_quorum, plan_revival
 from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_unable_to_start
-from etcd_resize.planning.restarts import explain_wait_for_quorum, plan_revival
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.restart.gate import open_gate
 from etcd_resize_cli.restart.starting import (

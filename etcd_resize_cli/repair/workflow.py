@@ -21,33 +21,34 @@ from dataclasses import dataclass
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize.model.recovery_preview import LEASES_AUTO
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.stack_status import WayOut
+from etcd_resize.model.health.report import (
     HealthReport,
 )
-from etcd_resize.model.stack_status import WayOut
+from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize.planning.health.assessment import (
     Quorum,
     assess_cluster,
     join_names,
 )
 from etcd_resize.planning.health.startup import is_starting
-from etcd_resize.planning.restarts import plan_revival
+from etcd_resize.planning.maintenance.restarts import plan_revival
 from etcd_resize.planning.rules import find_members_that_block_joins
-from etcd_resize_cli.cloud import denials, dns_records
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.network import dns_records
 from etcd_resize_cli.cloud.resource_inventory import Inventory, format_resource_list
-from etcd_resize_cli.cloud.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.diagnosis.checks.quorum import check_hidden_voters, is_split_without_majority
 from etcd_resize_cli.diagnosis.ranking import find_dead_end
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair, fencing, isolation
 from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.messages.progress import show_progress
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.progress import show_progress
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.revival import list_abandoned_addresses
-from etcd_resize_cli.repair.state_repair import Repair
+from etcd_resize_cli.repair.state.state_repair import Repair
 
 
 @dataclass(frozen=True)

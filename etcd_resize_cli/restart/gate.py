@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.gate import Gate, LockHeld
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 
 

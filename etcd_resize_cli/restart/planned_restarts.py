@@ -6,11 +6,11 @@ import time
 from collections.abc import Collection
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.health_history import PlannedRestarts
+from etcd_resize.model.health.history import PlannedRestarts
 from etcd_resize.planning.health.trends import add_planned_restarts
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.cloud.stored_state import open_state_store
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.s3.stored_state import open_state_store
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 
 

@@ -11,8 +11,8 @@ from functools import partial
 from rich.console import Console
 
 from etcd_resize.gate import Gate
-from etcd_resize.model.certificate_operations import RenewStackCertificates
-from etcd_resize.model.report import HealthReport
+from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
+from etcd_resize.model.health.report import HealthReport
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
@@ -27,19 +27,20 @@ from etcd_resize.planning.health.startup import (
     find_pending_start,
     find_start_beside_unseen_quorum,
 )
-from etcd_resize.planning.restarts import (
+from etcd_resize.planning.maintenance.restarts import (
     RestartBatch,
     RestartRefusal,
     describe_restart_without_wait,
     explain_wait_for_quorum,
     plan_next_restart,
 )
-from etcd_resize_cli.cloud import denials, instance_power
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
-from etcd_resize_cli.cloud.outages import read_through_outage
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_stack
+from etcd_resize_cli.cloud.ec2 import instance_power
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.outages import read_through_outage
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted

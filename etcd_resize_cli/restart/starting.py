@@ -9,7 +9,7 @@ from rich.console import Console
 
 from etcd_resize.planning.health.assessment import Assessment, join_names
 from etcd_resize.planning.health.startup import MAX_START_SECONDS, START_GRACE_SECONDS, PendingStart
-from etcd_resize_cli.cloud.outages import read_through_outage
+from etcd_resize_cli.cloud.session.outages import read_through_outage
 
 BOOT_TIMEOUT_SECONDS = 120.0
 """How long a restarted instance may take to respond."""

@@ -16,7 +16,7 @@ import yaml
 from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import Table
 
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, SECTIONS, Environment, resolve_overrides

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize_cli.access import client_certificates
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.subcommands.options import add_credential_store_options
 from etcd_resize_cli.subcommands.parsers import add_action_argument_and_get_parser_factory
 

@@ -99,8 +99,8 @@ def _load_parameter_declarations(command: str) -> Mapping[str, Mapping[str, Any]
 
     if command != "role":
         return dict(release_files.load_template()["Parameters"])
-    from etcd_resize_cli.cloud import roles  # noqa: PLC0415
-    from etcd_resize_cli.deployment import role_stacks  # noqa: PLC0415
+    from etcd_resize_cli.cloud.iam import roles  # noqa: PLC0415
+    from etcd_resize_cli.deployment.roles import role_stacks  # noqa: PLC0415
 
     # The role with a prefix has all parameters of the default role. The prefix itself is an option.
     declarations = dict(release_files.load_template(roles.PREFIX_ROLE_TEMPLATE_NAME)["Parameters"])

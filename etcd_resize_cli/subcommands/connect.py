@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize_cli.access import connection
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.session.account import Account
 
 
 def run(account: Account, name: str, _: argparse.Namespace) -> int:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import argparse
 import sys
 
-from etcd_resize.model.maintenance_operations import CompactAndDefragment, DefragmentAll
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report, send_request
-from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
+from etcd_resize.model.maintenance.maintenance_operations import CompactAndDefragment, DefragmentAll
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.diagnosis import summary
-from etcd_resize_cli.diagnosis.next_step import fetch_advice
+from etcd_resize_cli.diagnosis.output import summary
+from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
 from etcd_resize_cli.subcommands.inputs import read_global_options

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deletion.procedure import delete_cluster
 from etcd_resize_cli.subcommands.inputs import read_global_options

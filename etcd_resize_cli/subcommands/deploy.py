@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import dataclasses
 
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, resolve_overrides

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.diagnosis import (
-    cluster_list,
-)
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.diagnosis.output import cluster_list
 from etcd_resize_cli.subcommands.inputs import read_global_options
 
 

@@ -6,10 +6,10 @@ import argparse
 import re
 from difflib import get_close_matches
 
-from etcd_resize_cli.cloud import function_logs
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import get_cluster_stack
-from etcd_resize_cli.diagnosis import member_logs
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.functions import function_logs
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.diagnosis.output import member_logs
 from etcd_resize_cli.errors import CommandError
 
 FUNCTION_DESCRIPTIONS = {

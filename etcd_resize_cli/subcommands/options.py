@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from etcd_resize.model.recovery_preview import LEASE_POLICIES
+from etcd_resize.model.recovery.preview import LEASE_POLICIES
 from etcd_resize_cli.subcommands.parsers import parse_path
 
 

@@ -5,17 +5,15 @@ from __future__ import annotations
 import argparse
 import dataclasses
 
-from etcd_resize.model.recovery_preview import LEASES_AUTO
-from etcd_resize.model.stack_status import Allows
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize.model.aws.stack_status import Allows
+from etcd_resize.model.recovery.preview import LEASES_AUTO
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     get_cluster_stack,
     require_allowed,
 )
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.diagnosis import (
-    summary,
-)
+from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted

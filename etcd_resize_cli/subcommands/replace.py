@@ -5,15 +5,13 @@ from __future__ import annotations
 import argparse
 import dataclasses
 
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     get_cluster_stack,
     require_updatable,
 )
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.deployment import (
-    replacement,
-)
+from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.options import (

@@ -6,16 +6,14 @@ import argparse
 
 from etcd_resize.planning.health.assessment import Role, assess_cluster
 from etcd_resize.planning.rules import find_members_that_block_joins
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.diagnosis import (
-    observation,
-    summary,
-)
+from etcd_resize_cli.diagnosis import observation
+from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.subcommands.options import (
     add_stack_change_options,

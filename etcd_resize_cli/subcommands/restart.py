@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize.instance.userdata import MAX_USER_DATA_BYTES
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     get_cluster_stack,
 )
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.input_files import read_small_file
 from etcd_resize_cli.restart.procedure import restart_members

@@ -5,31 +5,29 @@ from __future__ import annotations
 import argparse
 import os
 
-from etcd_resize.model.recovery_preview import LEASES_AUTO
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize.planning.recovery.prefix_restore import check_prefix
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.snapshots import check_snapshot_format, try_list_last_snapshots
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     find_stack,
     get_cluster_stack,
     require_operable,
 )
+from etcd_resize_cli.cloud.s3.snapshots import check_snapshot_format, try_list_last_snapshots
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.deployment import (
-    kms_keys,
-    parameters,
-    release_template,
-    service_roles,
-)
+from etcd_resize_cli.deployment import parameters, release_template
+from etcd_resize_cli.deployment.checks import kms_keys
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.diagnosis.checks.ownership import find_disowned_cluster
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.repair import client_advice, lease_preview, prefix_restore, snapshot_copies
 from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.messages import client_advice
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.restore import lease_preview, prefix_restore, snapshot_copies
 from etcd_resize_cli.samconfig.selection import read_chosen_environment
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.subcommands.inputs import read_global_options

@@ -7,13 +7,15 @@ import json
 import sys
 from functools import partial
 
-from etcd_resize.model.text import format_command
-from etcd_resize_cli.cloud import operator_policies, roles, uploads
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.permissions import GRANTS_BY_POLICY
-from etcd_resize_cli.cloud.role_prefixes import find_prefix_error, list_possible_prefixes
-from etcd_resize_cli.cloud.stacks import find_stack
-from etcd_resize_cli.deployment import preflight, role_stacks
+from etcd_resize.model.formats.text import format_command
+from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
+from etcd_resize_cli.cloud.iam import operator_policies, roles
+from etcd_resize_cli.cloud.iam.role_prefixes import find_prefix_error, list_possible_prefixes
+from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY
+from etcd_resize_cli.deployment.checks import preflight
+from etcd_resize_cli.deployment.roles import role_stacks
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import announce_risks

@@ -8,8 +8,8 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from etcd_resize.model.text import format_command
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize.model.formats.text import format_command
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import parameters, release_template, sam_environment
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions

@@ -5,12 +5,16 @@ from __future__ import annotations
 import argparse
 import sys
 
-from etcd_resize.model.maintenance_operations import CheckSnapshot, CreateSnapshot
-from etcd_resize_cli.cloud import snapshots
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty, send_request
-from etcd_resize_cli.cloud.stacks import get_cluster_stack
-from etcd_resize_cli.diagnosis import v2_keys
+from etcd_resize.model.maintenance.maintenance_operations import CheckSnapshot, CreateSnapshot
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.functions.invocations import (
+    fetch_health_report,
+    fetch_report_or_empty,
+    send_request,
+)
+from etcd_resize_cli.cloud.s3 import snapshots
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.diagnosis.output import v2_keys
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.subcommands.output import print_function_response
 

@@ -9,15 +9,19 @@ from collections.abc import Mapping, Sequence
 from etcd_resize.errors import Refused
 from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import denials, roles, uploads
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.deployment import parameters, release_template, risks, service_roles
+from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.release_change import announce_release_change
-from etcd_resize_cli.diagnosis import summary
+from etcd_resize_cli.deployment.checks.release_change import announce_release_change
+from etcd_resize_cli.deployment.messages import risks
+from etcd_resize_cli.deployment.roles import service_roles
+from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.errors import UpdateError
 from etcd_resize_cli.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 from etcd_resize_cli.subcommands.inputs import read_command_line

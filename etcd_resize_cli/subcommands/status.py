@@ -9,32 +9,27 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from etcd_resize.model.aws.stack_status import WayOut
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.formats.text import add_stack_option
+from etcd_resize.model.health.report import HEALTHY
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
-from etcd_resize.model.report import HEALTHY
-from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.stack_status import WayOut
-from etcd_resize.model.text import add_stack_option
 from etcd_resize_cli.assignments import split_words
-from etcd_resize_cli.cloud import config_folder, outages, stacks
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stack_failures import StackFailure
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     get_cluster_stack,
 )
-from etcd_resize_cli.deployment import (
-    failure_report,
-    release_template,
-)
+from etcd_resize_cli.cloud.session import config_folder, outages
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.drift import print_samconfig_note
-from etcd_resize_cli.diagnosis import (
-    observation,
-    prefixes,
-    summary,
-    v2_keys,
-)
+from etcd_resize_cli.deployment.messages import failure_report
+from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
-from etcd_resize_cli.diagnosis.json_status import build_status_document
+from etcd_resize_cli.diagnosis.output import prefixes, summary, v2_keys
+from etcd_resize_cli.diagnosis.output.json_status import build_status_document
 from etcd_resize_cli.diagnosis.progress import ProgressPrinter, fetch_current_step
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.terraform import upload_release_and_generate_terraform_config
 from etcd_resize_cli.subcommands.options import add_vpc_argument
 

@@ -5,17 +5,14 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize.etcd import releases
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import (
+from etcd_resize_cli.cloud.cloudformation.stacks import (
     get_cluster_stack,
     require_updatable,
 )
-from etcd_resize_cli.deployment import (
-    replacement,
-    risks,
-    upgrade_checks,
-    versions,
-)
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment import replacement, versions
+from etcd_resize_cli.deployment.checks import upgrade_checks
+from etcd_resize_cli.deployment.messages import risks
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.subcommands.options import (
     add_stack_change_options,

@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 import sys
 
-from etcd_resize_cli.cloud import networks
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.roles import BOUNDARY_PARAMETER
-from etcd_resize_cli.cloud.stacks import find_stack
-from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
+from etcd_resize_cli.cloud.iam.roles import BOUNDARY_PARAMETER
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment.checks import preflight
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.subcommands.options import add_vpc_argument
 
 

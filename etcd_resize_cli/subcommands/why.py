@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import argparse
 
-from etcd_resize.model.stack_status import Phase, WayOut
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operation_after_failures
-from etcd_resize_cli.cloud.stacks import describe_missing_stack, find_stack
-from etcd_resize_cli.cloud.ways_out import describe_disabled_rollback
-from etcd_resize_cli.deployment import failure_report
+from etcd_resize.model.aws.stack_status import Phase, WayOut
+from etcd_resize_cli.cloud.cloudformation.stack_failures import (
+    find_last_failures,
+    has_operation_after_failures,
+)
+from etcd_resize_cli.cloud.cloudformation.stacks import describe_missing_stack, find_stack
+from etcd_resize_cli.cloud.cloudformation.ways_out import describe_disabled_rollback
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.diagnosis.checks.stack_status import FINDINGS_BY_WAY_OUT
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
-from etcd_resize_cli.diagnosis.next_step import fetch_advice
+from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
 from etcd_resize_cli.subcommands.inputs import read_global_options

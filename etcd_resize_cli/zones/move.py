@@ -10,12 +10,12 @@ from rich.console import Console
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.planning.replacement.healing import format_healing_token_prefix
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import is_operation_start
+from etcd_resize_cli.cloud.cloudformation.events import is_operation_start
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.diagnosis.zones.findings import has_critical_zone

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from etcd_resize.model.membership import parse_host
-from etcd_resize_cli.cloud.stack_failures import iter_operation_start_times_and_failures
+from etcd_resize_cli.cloud.cloudformation.stack_failures import iter_operation_start_times_and_failures
 from playground.host import tools
 from playground.host.addresses import FIRST_SUBNET_BY_REGION, OBSERVER_USER_AGENT
 from playground.host.waiting import wait_until
@@ -616,7 +616,7 @@ class Account(StackReader):
 
         Wait up to a minute for EC2 to confirm the change.
         """
-        from etcd_resize_cli.cloud.instance_power import disable_instance_protection  # noqa: PLC0415 - it imports boto3
+        from etcd_resize_cli.cloud.ec2.instance_power import disable_instance_protection  # noqa: PLC0415 - it imports boto3
 
         disable_instance_protection(self.client("ec2"), instances)
 

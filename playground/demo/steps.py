@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from itertools import cycle, pairwise
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.versions import parse_version
+from etcd_resize.model.formats.versions import parse_version
 
 MAX_CLUSTER_SIZE = 7
 DEFAULT_SIZES = {"resize": (1, 3, 5, 3, 1), "replace": (3,), "upgrade": (3,)}

@@ -1,7 +1,8 @@
 """Check that clients can find a stack's cluster by its DNS names.
 
 The checks need only a stack on which no operation is in progress, so they can run after any step of a scenario. They
-derive the expected records from etcd's member list, and never from the stack's stored state or from ``planning.dns``.
+derive the expected records from etcd's member list, and never from the stack's stored state or from
+``planning.network.dns``.
 """
 
 from __future__ import annotations

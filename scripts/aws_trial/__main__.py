@@ -15,8 +15,8 @@ from pathlib import Path
 from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console
 
-from etcd_resize_cli.cloud.denials import SERVICE_CONTROL_POLICY_MESSAGE
-from etcd_resize_cli.cloud.roles import format_role_name
+from etcd_resize_cli.cloud.iam.roles import format_role_name
+from etcd_resize_cli.cloud.session.denials import SERVICE_CONTROL_POLICY_MESSAGE
 from etcd_resize_cli.errors import CommandError
 from playground.client import commands
 from playground.client.account import REAL_ACCOUNT_VARIABLES, PlaygroundError

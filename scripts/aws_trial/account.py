@@ -9,9 +9,9 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
+from etcd_resize_cli.cloud.session.account import Account
 from playground.client.account import PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
 from scripts.aws_trial.observations import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE, Event

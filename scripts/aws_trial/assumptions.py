@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import TypeAlias
 
-from etcd_resize.model.stack_description import STALE_STATUS_SECONDS
+from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS
 from scripts.aws_trial.capacity import MIN_CONCURRENCY
 from scripts.aws_trial.checks import CheckResult, check_list_is_empty
 from scripts.aws_trial.observations import Probe, TrialObservations

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import quota, release_template
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment import release_template
+from etcd_resize_cli.deployment.checks import quota
 from etcd_resize_cli.stack_parameters import StackParameters
 from playground.client.account import PlaygroundError
 

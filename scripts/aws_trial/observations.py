@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from etcd_resize_cli.deployment.quota import Usage
+from etcd_resize_cli.deployment.checks.quota import Usage
 
 CLUSTER_STACK_NAME = "etcd-trial"
 INSTANCE_RESOURCE_TYPE, STACK_RESOURCE_TYPE = "AWS::EC2::Instance", "AWS::CloudFormation::Stack"

@@ -14,9 +14,9 @@ from functools import cached_property
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code, paginate, parse_stack_parameters
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud import roles
-from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
 from playground.client.account import PlaygroundError, delete_bucket
 from scripts.aws_trial.account import TrialAccount
 from scripts.aws_trial.observations import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, Event

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import ACCESS_DENIED_CODES, format_aws_error, get_error_code
-from etcd_resize_cli.cloud.denials import SERVICE_CONTROL_POLICY_MESSAGE
+from etcd_resize_cli.cloud.session.denials import SERVICE_CONTROL_POLICY_MESSAGE
 
 ACCEPTED = "accepted"
 FORBIDDEN_CODES = {*ACCESS_DENIED_CODES, "OptInRequired", "SubscriptionRequiredException"}

@@ -16,9 +16,9 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws.queries import list_domain_records
 from etcd_resize.engine.admission import FALLBACK_WARNING
-from etcd_resize_cli.cloud import networks
-from etcd_resize_cli.cloud.stacks import fetch_processed_template
-from etcd_resize_cli.deployment.quota import ONE_VCPU_TYPES
+from etcd_resize_cli.cloud.cloudformation.stacks import fetch_processed_template
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.deployment.checks.quota import ONE_VCPU_TYPES
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
 from playground.client.account import PlaygroundError
 from playground.host import tools

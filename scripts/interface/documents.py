@@ -22,11 +22,11 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import PROVIDER_TAG, STACK_ID_TAG, format_tags
 from etcd_resize.errors import Problem
-from etcd_resize.model.certificate_operations import CertificateListing
-from etcd_resize.model.maintenance_operations import PrefixUsageReport
-from etcd_resize.model.report import DEGRADED, HealthReport, StoredMember
-from etcd_resize.model.serialization import to_dict, to_json
-from etcd_resize.model.snapshots import SnapshotCheckResult
+from etcd_resize.model.certificates.certificate_operations import CertificateListing
+from etcd_resize.model.formats.serialization import to_dict, to_json
+from etcd_resize.model.health.report import DEGRADED, HealthReport, StoredMember
+from etcd_resize.model.maintenance.maintenance_operations import PrefixUsageReport
+from etcd_resize.model.recovery.snapshots import SnapshotCheckResult
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 

@@ -20,11 +20,12 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws.bucket import SnapshotStore, StateStore
 from etcd_resize.maintenance.report.metrics import build_metrics
-from etcd_resize.model import prefix_restore, report
-from etcd_resize.model.serialization import map_fields_to_json_keys
-from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCopyRecord
+from etcd_resize.model.formats.serialization import map_fields_to_json_keys
+from etcd_resize.model.health import report
+from etcd_resize.model.recovery import prefix_restore
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary, SnapshotCopyRecord
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.deployment.costs import build_sample_health_report
+from etcd_resize_cli.deployment.messages.costs import build_sample_health_report
 from etcd_resize_cli.subcommands.parsers import SubcommandParser
 from playground.__main__ import _build_parser as build_playground_parser
 from scripts.interface.documents import build_sample, list_document_entries

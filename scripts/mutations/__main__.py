@@ -20,8 +20,8 @@ PACKAGES = ("functions/etcd_resize", "etcd_resize_cli")
 DEFAULT_MODULES = (
     "gate.py",
     "planning/admission.py",
-    "planning/deletion.py",
-    "planning/departure.py",
+    "planning/deletion/last_snapshot.py",
+    "planning/deletion/departure.py",
     "planning/disruptions.py",
     "planning/recovery/fencing.py",
     "planning/recovery/phases.py",

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import yaml
 
-from etcd_resize_cli.deployment import costs
+from etcd_resize_cli.deployment.messages import costs
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from etcd_resize_cli.repair import patroni_steps
+from etcd_resize_cli.repair.messages import patroni_steps
 from playground.host.tools import ROOT
 
 EXAMPLE_PREFIXES = ("/service/orders/",)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 from string import Template
 
-from etcd_resize_cli.cloud.permissions import GRANTS_BY_POLICY
+from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY
 from playground.host.tools import ROOT
 
 PAGE_FILE = ROOT / "docs/reference/permissions.md"

@@ -30,8 +30,8 @@ from playground.faults.mailbox import ResponseMailbox
 from playground.host import tools
 from playground.machines import rootfs
 from tests.support.checkout.sam_build import BuildOutput
-from tests.support.fakes.events import FUNCTION_ARN
-from tests.support.fakes.stack_history import FakeStackHistory
+from tests.support.fakes.builders.events import FUNCTION_ARN
+from tests.support.fakes.services.stack_history import FakeStackHistory
 from tests.support.processes.addresses import RUNTIME_NETWORK, find_free_port
 from tests.support.processes.process_stack import ProcessStack
 

@@ -9,8 +9,8 @@ import pytest
 from rich.console import Console
 
 from bench import __main__ as growth
-from bench import patroni
 from bench.host import CpuTimes, create_working_folder, read_cpu_times
+from bench.libraries import patroni
 from playground.client.account import PlaygroundError
 
 each_benchmark = pytest.mark.parametrize("benchmark", [growth, patroni], ids=["growth", "patroni"])

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud.session import denials
 from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.speedups import speed_up_fake_stacks
 

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.options import parse_etcd_options
-from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.planning import clients, users
+from etcd_resize.model.certificates.client_registry import ClientRegistry
+from etcd_resize.planning.access import clients, users
 from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import build_parser, main
 from etcd_resize_cli.deployment import parameters, release_template

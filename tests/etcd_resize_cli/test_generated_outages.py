@@ -31,10 +31,10 @@ from etcd_resize.planning.health import startup
 from etcd_resize.planning.safety import Verdict
 from etcd_resize_cli.repair.revival import try_regain_quorum
 from tests.support.account.terminal import Terminal
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.interleaving import Interleaving
-from tests.support.fakes.outage_scenario import FAILED_STATUSES, Scenario
-from tests.support.fakes.recovery_steps import open_operations
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.recovery.interleaving import Interleaving
+from tests.support.fakes.recovery.outage_scenario import FAILED_STATUSES, Scenario
+from tests.support.fakes.recovery.recovery_steps import open_operations
 
 Fault = tuple[Any, ...]
 """The arguments of ``Scenario.inject_fault``."""

@@ -26,10 +26,14 @@ from etcd_resize.model.replacement import MEMBER_NUMBERS
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
 from etcd_resize_cli.deployment.versions import plan_upgrade_steps
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.recovery_stacks import request_recovery, take_fake_snapshot, terminate_members
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.recovery_stacks import (
+    request_recovery,
+    take_fake_snapshot,
+    terminate_members,
+)
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.stack import FakeStack
 
 GIB = 1024**3
 X86_IMAGE, NEWER_IMAGE = "ami-00000000000000086", "ami-00000000000000002"

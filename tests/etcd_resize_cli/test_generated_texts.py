@@ -20,23 +20,24 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount
-from etcd_resize.model.text import escape_text, format_command
-from etcd_resize.planning import users
+from etcd_resize.model.formats.text import escape_text, format_command
+from etcd_resize.model.recovery.preview import LeaseSummary, PrefixLeaseCount
+from etcd_resize.planning.access import users
 from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.patroni import find_pause_warnings
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.access import bundles, etcd_users
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.diagnosis import actions, prefixes
+from etcd_resize_cli.diagnosis import actions
+from etcd_resize_cli.diagnosis.output import prefixes
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import client_advice, confirmation
+from etcd_resize_cli.repair.messages import client_advice, confirmation
 from etcd_resize_cli.samconfig import files, values
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.parsers import load_subcommand
 from tests.support.account.clusters import add_maintenance_function
 from tests.support.account.fake_account import FakeAccount
-from tests.support.fakes.described_stack import STACK
+from tests.support.fakes.builders.described_stack import STACK
 
 FRAGMENTS = [
     *" \t\n\r'\"\\$`*?~#;&|<>(){}[]!%@:,=-/",

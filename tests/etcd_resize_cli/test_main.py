@@ -26,9 +26,9 @@ from botocore.exceptions import (
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli.__main__ import build_parser, main
 from etcd_resize_cli.access import connection
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import invoke_function
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.invocations import invoke_function
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import delete as delete_command
 from etcd_resize_cli.subcommands import status as status_command

@@ -12,20 +12,21 @@ import pytest
 from botocore.exceptions import ClientError, ReadTimeoutError
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.maintenance_operations import CreateSnapshot, ListUsers
+from etcd_resize.model.maintenance.maintenance_operations import CreateSnapshot, ListUsers
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize_cli.cloud import denials, invocations
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
+from etcd_resize_cli.cloud.functions import invocations
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deletion import last_snapshot
-from etcd_resize_cli.deployment import upgrade_checks
+from etcd_resize_cli.deployment.checks import upgrade_checks
 from tests.support.account.clusters import create_account
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.simulated_cluster import SimulatedCluster
-from tests.support.fakes.recovery_steps import count_writes, create_stack
-from tests.support.fakes.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.recovery_steps import count_writes, create_stack
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
 
 
 def build_client_error(code: str, status: int) -> ClientError:

@@ -9,7 +9,7 @@ import pytest
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import sam_environment
-from etcd_resize_cli.diagnosis import cluster_list
+from etcd_resize_cli.diagnosis.output import cluster_list
 from etcd_resize_cli.formatting import format_table
 from etcd_resize_cli.subcommands import status as status_command
 from etcd_resize_cli.subcommands.catalog import (

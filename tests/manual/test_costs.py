@@ -8,13 +8,13 @@ import pytest
 import yaml
 
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.model.report import HEALTHY
-from etcd_resize_cli.deployment import costs as model
+from etcd_resize.model.health.report import HEALTHY
+from etcd_resize_cli.deployment.messages import costs as model
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 from scripts.pages import costs
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.named_stack import NamedStack
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.named_stack import NamedStack
 
 MAX_MONITORING_DOLLARS_PER_MONTH = 4.0
 """The most that monitoring three members may cost with the default settings."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.pem import extract_blocks
+from etcd_resize.model.certificates.pem import extract_blocks
 from playground.host.tools import ROOT
 from tests.support.checkout.doc_pages import DOC_PAGES
 

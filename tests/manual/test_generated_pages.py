@@ -8,10 +8,10 @@ import pytest
 import yaml
 
 from etcd_resize.cloudformation.request import parse_stored_settings
-from etcd_resize_cli.diagnosis.aws_errors import Advice
+from etcd_resize_cli.diagnosis.remedies.aws_errors import Advice
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.pages import errors, licences, parameters, patroni_steps
-from tests.support.fakes.events import SETTINGS
+from tests.support.fakes.builders.events import SETTINGS
 
 # Check that the page of parameters agrees with the template, and that the template says when a change applies.
 

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from etcd_resize.maintenance.report import metrics
-from etcd_resize.model.client_registry import IssuedCertificate
-from etcd_resize.model.report import HEALTHY, HealthReport, MemberFigures, ReportedMember
+from etcd_resize.model.certificates.client_registry import IssuedCertificate
+from etcd_resize.model.health.report import HEALTHY, HealthReport, MemberFigures, ReportedMember
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.diagnosis.cluster_list import ClusterRow
-from etcd_resize_cli.diagnosis.json_status import build_status_document
+from etcd_resize_cli.diagnosis.output.cluster_list import ClusterRow
+from etcd_resize_cli.diagnosis.output.json_status import build_status_document
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.manual import extract_section, load_manual

@@ -19,7 +19,7 @@ import pytest
 from botocore import credentials
 
 from etcd_resize.aws import find_instances
-from etcd_resize_cli.deployment import quota
+from etcd_resize_cli.deployment.checks import quota
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.client.profiles import PROFILES

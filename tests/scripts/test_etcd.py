@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.versions import parse_version
+from etcd_resize.model.formats.versions import parse_version
 from playground.host import tools
 from scripts.tools import etcd
 from scripts.tools.debian import UnavailableError

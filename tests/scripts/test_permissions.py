@@ -13,15 +13,20 @@ import botocore.session
 import pytest
 from botocore import xform_name
 
-from etcd_resize_cli.cloud import operator_policies
-from etcd_resize_cli.cloud.operator_policies import (
+from etcd_resize_cli.cloud.iam import operator_policies
+from etcd_resize_cli.cloud.iam.operator_policies import (
     build_prefix_role_policy,
     build_shared_role_policy,
     fits_into_managed_policy,
 )
-from etcd_resize_cli.cloud.permissions import ALL_GRANTS, GRANTS_BY_POLICY, STACK_NAMES, get_iam_action
+from etcd_resize_cli.cloud.iam.role_prefixes import LIST_PARAMETERS, RoleReach
 from etcd_resize_cli.cloud.resource_inventory import CHECKED_RESOURCE_TYPES
-from etcd_resize_cli.cloud.role_prefixes import LIST_PARAMETERS, RoleReach
+from etcd_resize_cli.cloud.session.permissions import (
+    ALL_GRANTS,
+    GRANTS_BY_POLICY,
+    STACK_NAMES,
+    get_iam_action,
+)
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
 from playground.host.tools import ROOT
 from scripts.pages import permissions
@@ -66,7 +71,7 @@ def test_every_call_of_the_command_is_in_a_policy() -> None:
     new_call = 'account.client("sns").list_topics()'
     called = find_called_actions([new_call, *(file.read_text(encoding="utf-8") for file in SOURCE_FILES)])
     assert called - GRANTED_ACTIONS - ACTIONS_WITHOUT_GRANT == {"sns:ListTopics"}, (
-        "add the other actions to etcd_resize_cli/cloud/permissions.py"
+        "add the other actions to etcd_resize_cli/cloud/session/permissions.py"
     )
 
 

@@ -16,15 +16,15 @@ from typing import Any
 import pytest
 
 from etcd_resize.model.dns import ZoneSummary
-from etcd_resize.planning.zone_move import ZoneMove, choose_probe_name
+from etcd_resize.planning.network.hosted_zone_move import ZoneMove, choose_probe_name
 from etcd_resize.resources.settings.zone_move import PROBE_LABEL_PREFIX
-from etcd_resize_cli.cloud.operator_policies import (
+from etcd_resize_cli.cloud.iam.operator_policies import (
     build_prefix_role_policy,
     build_shared_role_policy,
     fits_into_managed_policy,
 )
-from etcd_resize_cli.cloud.permissions import GRANTS_BY_POLICY
-from etcd_resize_cli.cloud.role_prefixes import LIST_PARAMETERS, MAX_PREFIX_LENGTH, RoleReach
+from etcd_resize_cli.cloud.iam.role_prefixes import LIST_PARAMETERS, MAX_PREFIX_LENGTH, RoleReach
+from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY
 from playground.host.tools import ROOT
 from scripts.service_role import __main__ as service_role
 from scripts.service_role.names import build_arn_pattern

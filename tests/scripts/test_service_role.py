@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize_cli.cloud.roles import get_bundled_role_revision
-from etcd_resize_cli.diagnosis.outdated_role import get_required_role_revision
+from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
+from etcd_resize_cli.diagnosis.remedies.outdated_role import get_required_role_revision
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.interface import files
 from scripts.service_role import __main__ as service_role

@@ -17,7 +17,7 @@ from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.handlers import health, maintenance, provider
 from etcd_resize.model.membership import Identity
 from playground.host.tools import ROOT
-from tests.support.fakes.events import FUNCTION_ARN, build_event, build_member_properties
+from tests.support.fakes.builders.events import FUNCTION_ARN, build_event, build_member_properties
 
 IDENTITY = Identity("etcd", "etcd-1", "10.0.0.1")
 BARE_PYTHON_COMMAND = [sys.executable, "-I", "-S", "-c"]

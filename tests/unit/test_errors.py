@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_resize.errors import InvalidRequest, Refused, describe_bug, shorten_message
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.text import format_command
 
 
 def test_short_message_is_not_truncated() -> None:
@@ -42,4 +42,4 @@ def test_every_invalid_property_is_listed() -> None:
 def test_bug_is_located_in_our_code_and_not_in_a_library() -> None:
     with pytest.raises(TypeError) as bug:
         format_command(1)  # type: ignore[arg-type]
-    assert re.fullmatch(r"TypeError in etcd_resize/model/text\.py:\d+", describe_bug(bug.value))
+    assert re.fullmatch(r"TypeError in etcd_resize/model/formats/text\.py:\d+", describe_bug(bug.value))

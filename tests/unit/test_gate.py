@@ -11,10 +11,10 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.gate import LEASE_SECONDS, STEP_VISIBLE_SECONDS, Gate, LockHeld
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.disruptions import Disruption, Effect
-from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.builders.views import assess_voters, select_members
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.views import assess_voters, select_members
+from tests.support.fakes.services.bucket import FakeBucket
 
 NOW = 1000.0
 RIVAL = RestartLock(NOW + 100, "rival", "a rival", step_started_at=NOW - 10, members=("3",))

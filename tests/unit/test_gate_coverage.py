@@ -33,7 +33,7 @@ DISRUPTIVE_CALLS = {
 WRAPPERS = {
     "ec2.py": {"force_stop", "reboot"},
     "instance_power.py": {"stop_instance", "stop_and_start_instance"},
-    "instances.py": {"_try_stop", "restart", "stop"},
+    "instances.py": {"_change_power", "_try_ec2_action", "restart", "stop"},
     "member_data.py": {"stop_etcd"},
     "procedure.py": {"_restart_instances"},
     "revival.py": {"_restart_instances"},

@@ -10,5 +10,5 @@ A program prints one line for each event. The line starts with the Unix time in 
     failed ERROR     A write has failed.
     watched VALUE    The watch has delivered a new value.
 
-To measure another library, add its program here, and its entry to ``bench.client_libraries.LIBRARIES``.
+To measure another library, add its program here, and its entry to ``bench.libraries.client_libraries.LIBRARIES``.
 """

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import etcd3
 
-from bench.client_programs.python_loop import LEASE_SECONDS, WRITE_TIMEOUT_SECONDS, run_forever
+from bench.libraries.client_programs.python_loop import LEASE_SECONDS, WRITE_TIMEOUT_SECONDS, run_forever
 
 
 def main(name: str, endpoint: str, folder: str) -> None:

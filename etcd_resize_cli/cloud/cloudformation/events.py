@@ -8,8 +8,8 @@ from datetime import datetime
 from itertools import chain, pairwise
 from typing import Any
 
-from etcd_resize.model.denials import sanitize_aws_message
-from etcd_resize.model.stack_status import Phase, StackStatus
+from etcd_resize.model.aws.denials import sanitize_aws_message
+from etcd_resize.model.aws.stack_status import Phase, StackStatus
 
 STACK_RESOURCE_TYPE = "AWS::CloudFormation::Stack"
 OPERATION_START_STATUSES = {

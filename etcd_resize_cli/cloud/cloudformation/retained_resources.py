@@ -16,9 +16,9 @@ from etcd_resize.cloudformation.request import (
     MEMBER_RESOURCE_TYPE,
     SETTINGS_RESOURCE_TYPE,
 )
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 
 _TYPES_OF_PROVIDER = frozenset({CLUSTER_RESOURCE_TYPE, MEMBER_RESOURCE_TYPE, SETTINGS_RESOURCE_TYPE})
 """The resource types whose events go to the function ``Provider``. The others go to ``NetworkProvider``."""

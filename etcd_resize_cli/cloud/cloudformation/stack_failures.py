@@ -15,8 +15,8 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud.events import (
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.cloudformation.events import (
     CANCELLED_NESTED_STACK_PATTERN,
     SECONDARY_FAILURE_PATTERN,
     STACK_RESOURCE_TYPE,

@@ -15,11 +15,11 @@ from etcd_resize.aws.bucket import StateStore
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.cloudformation.response import derive_client_endpoints
 from etcd_resize.errors import Refused, Retryable
+from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import State
-from etcd_resize.model.stack_description import parse_stack_name
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.stack_parameters import StackParameters
 
 

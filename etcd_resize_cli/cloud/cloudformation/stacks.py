@@ -15,12 +15,13 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import paginate, parse_stack_parameters
 from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create, iter_stack_events
-from etcd_resize.model.stack_description import STALE_STATUS_SECONDS, parse_stack_name
-from etcd_resize.model.stack_status import Allows, StackStatus, WayOut
-from etcd_resize_cli.cloud import denials, events
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stack_outputs import DerivedOutputs
-from etcd_resize_cli.cloud.ways_out import REFUSALS, describe_disabled_rollback
+from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS, parse_stack_name
+from etcd_resize.model.aws.stack_status import Allows, StackStatus, WayOut
+from etcd_resize_cli.cloud.cloudformation import events
+from etcd_resize_cli.cloud.cloudformation.stack_outputs import DerivedOutputs
+from etcd_resize_cli.cloud.cloudformation.ways_out import REFUSALS, describe_disabled_rollback
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.templates import TemplateLoader

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_resize.errors import FAILED_DELETION_REMEDY, Problem
-from etcd_resize.model.stack_status import WayOut
+from etcd_resize.model.aws.stack_status import WayOut
 
 FAILED_IMPORT = Problem(
     "stack",

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 
 from etcd_resize.aws import format_tags
 from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 
 IMAGE_ID = "ImageId"

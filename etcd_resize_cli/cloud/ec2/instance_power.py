@@ -11,9 +11,10 @@ from typing import Any
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
-from etcd_resize_cli.cloud import outages, power_failures
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.power_failures import STOP_TIMEOUT_SECONDS
+from etcd_resize_cli.cloud.ec2 import power_failures
+from etcd_resize_cli.cloud.ec2.power_failures import STOP_TIMEOUT_SECONDS
+from etcd_resize_cli.cloud.session import outages
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.errors import CommandError
 

@@ -17,9 +17,9 @@ from botocore.exceptions import ClientError, WaiterError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.errors import MalformedRecord
-from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE
-from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
-from etcd_resize_cli.cloud.config_folder import get_config_root
+from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize.model.formats.serialization import from_dict, parse_json_object, to_json
+from etcd_resize_cli.cloud.session.config_folder import get_config_root
 
 FOLDER_NAME = "failed-instances"
 """The folder in the configuration that has one file for each instance. Instance IDs are unique across regions."""

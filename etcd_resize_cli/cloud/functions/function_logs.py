@@ -11,8 +11,8 @@ from typing import Any
 from etcd_resize.aws import paginate
 from etcd_resize.model.membership import strip_member_ids
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, parse_first_step_from_log_line
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 
 RUNTIME_LINE_PATTERN = re.compile(r"(?:START|END|INIT_START) ")

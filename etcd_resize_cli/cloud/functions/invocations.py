@@ -13,17 +13,17 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize import errors
 from etcd_resize.aws import is_outage_error
 from etcd_resize.aws.retries import UNSENT_REQUEST_ERRORS
-from etcd_resize.model.maintenance_operations import ReadHealthReport
-from etcd_resize.model.operation import FunctionOperation, ResponseT
-from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.stack_status import WayOut
+from etcd_resize.model.formats.operation import FunctionOperation, ResponseT
+from etcd_resize.model.health.report import (
     HealthReport,
 )
-from etcd_resize.model.stack_status import WayOut
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.report_parser import parse_report
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError, FunctionOutageError, FunctionTimeoutError
 
 READ_RETRY_DELAYS_SECONDS = (0.5, 2.0)

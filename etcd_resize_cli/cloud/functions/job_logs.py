@@ -6,12 +6,12 @@ import time
 from collections.abc import Iterable
 from threading import Thread
 
-from etcd_resize.model.jobs import JOB_LOG_MARKER, Job, JobFailure, parse_job_event
+from etcd_resize.model.maintenance.jobs import JOB_LOG_MARKER, Job, JobFailure, parse_job_event
 from etcd_resize.planning.health.jobs import find_last_failure
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.function_logs import fetch_log_events
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.function_logs import fetch_log_events
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 
 JOB_FUNCTIONS = {
     Job.SNAPSHOT: "upkeep",

@@ -11,12 +11,12 @@ from dataclasses import replace
 from typing import Any
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind
-from etcd_resize.model.membership import parse_host
-from etcd_resize.model.report import (
+from etcd_resize.model.formats.serialization import from_dict
+from etcd_resize.model.health.report import (
     HealthReport,
     ReportedFindings,
 )
-from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.membership import parse_host
 from etcd_resize.planning.health.comparison import SPLIT_HELP
 
 _MEMBER_LABEL_PATTERN = r"\S+ \((\w+)\)"

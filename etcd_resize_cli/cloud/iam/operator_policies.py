@@ -8,11 +8,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from etcd_resize_cli.cloud import permissions
-from etcd_resize_cli.cloud.permissions import GRANTS_BY_POLICY, STACK_NAMES, Grant
-from etcd_resize_cli.cloud.role_prefixes import MAX_PREFIX_LENGTH, RoleReach
-from etcd_resize_cli.cloud.roles import PREFIX_TAG, ROLE_STACK_NAME, format_role_name
-from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
+from etcd_resize_cli.cloud.iam.role_prefixes import MAX_PREFIX_LENGTH, RoleReach
+from etcd_resize_cli.cloud.iam.roles import PREFIX_TAG, ROLE_STACK_NAME, format_role_name
+from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
+from etcd_resize_cli.cloud.session import permissions
+from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY, STACK_NAMES, Grant
 
 Statement = dict[str, Any]
 

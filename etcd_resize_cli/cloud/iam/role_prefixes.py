@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize.model.text import describe_refused_character
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.formats.text import describe_refused_character
 from etcd_resize_cli.stack_parameters import StackParameters
 
 MAX_PREFIX_LENGTH = 20

@@ -11,15 +11,15 @@ from botocore.exceptions import ClientError
 from etcd_resize.aws import ACCESS_DENIED_CODES, get_error_code, paginate, parse_tags
 from etcd_resize.errors import Problem
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.role_prefixes import (
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.iam.role_prefixes import (
     LIST_PARAMETERS,
     RoleReach,
     find_prefix_error,
     list_possible_prefixes,
 )
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 
 ROLE_NAME, ROLE_STACK_NAME = "etcd-resize", "etcd-resize-role"
 """The names of the default role and of its stack."""

@@ -1,6 +1,6 @@
 """Compare the members' DNS records with the cluster's voters, and correct them.
 
-The desired records come from ``planning.dns``, which the stack's updates use, too.
+The desired records come from ``planning.network.dns``, which the stack's updates use, too.
 """
 
 from __future__ import annotations
@@ -14,12 +14,17 @@ from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE, build_change_batch, list_domain_records
 from etcd_resize.errors import REPAIR_COMMAND, Problem
 from etcd_resize.model.dns import DnsRecord, MemberNames, get_record_key, get_record_values
+from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.membership import DesiredMember
-from etcd_resize.model.report import HealthReport
-from etcd_resize.planning.dns import RecordChanges, build_dns_records, merge_member_names, plan_record_changes
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.planning.network.dns import (
+    RecordChanges,
+    build_dns_records,
+    merge_member_names,
+    plan_record_changes,
+)
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 
 
 @dataclass(frozen=True)

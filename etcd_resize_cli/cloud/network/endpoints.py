@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from etcd_resize.model.membership import is_ip_address, parse_host
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 
 CHANGING_ADDRESSES_WARNING = (
     "A member's IP address changes with each replacement, including an automatic one. A client that knows only the"

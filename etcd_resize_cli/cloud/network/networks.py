@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from etcd_resize.planning.vpc import (
+from etcd_resize.planning.network.vpc import (
     ROUTE_TABLES_TAG,
     Ec2Description,
     find_route_table,
     find_vpc_change_problem,
 )
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.endpoints import CHANGING_ADDRESSES_WARNING
-from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
+from etcd_resize_cli.cloud.network.endpoints import CHANGING_ADDRESSES_WARNING
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 
 MIN_FREE_ADDRESSES = 8

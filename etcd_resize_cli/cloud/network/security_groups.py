@@ -10,9 +10,8 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import paginate
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.security_rules import (
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.network.security_rules import (
     ALL_ADDRESSES,
     FUNCTION_GROUP,
     MEMBER_GROUP,
@@ -25,7 +24,8 @@ from etcd_resize_cli.cloud.security_rules import (
     may_admit_clients,
     parse_permission,
 )
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.templates import TemplateEvaluator
 

@@ -10,11 +10,11 @@ from etcd_resize.aws import get_error_code, paginate
 from etcd_resize.aws.queries import read_object_range
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.snapshot_file import open_snapshot
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize.model.snapshot_names import get_time_taken, is_split_snapshot, parse_name
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.recovery.snapshot_names import get_time_taken, is_split_snapshot, parse_name
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 
 

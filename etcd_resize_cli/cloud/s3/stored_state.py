@@ -5,8 +5,8 @@ from __future__ import annotations
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.errors import Missing
 from etcd_resize.model.records import State
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 
 
 def open_state_store(account: Account, stack: Stack) -> StateStore:

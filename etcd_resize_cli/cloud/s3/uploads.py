@@ -14,8 +14,8 @@ from pathlib import Path
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import get_error_code
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
 
 NESTED_TEMPLATE_NAMES = ("member.yaml", "watch.yaml")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from etcd_resize.aws import paginate
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session.account import Account
 
 Plan = Literal["free", "paid", "unknown"]
 PLAN_BY_API_NAME: dict[str, Plan] = {"FREE": "free", "PAID": "paid"}

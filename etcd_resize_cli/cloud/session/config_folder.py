@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session.account import Account
 
 
 def get_config_root() -> Path:

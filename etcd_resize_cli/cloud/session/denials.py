@@ -17,8 +17,8 @@ from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import ACCESS_DENIED_CODES, is_outage_error, is_permanent_error
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, Forbidden
-from etcd_resize.model.denials import sanitize_aws_message
-from etcd_resize_cli.cloud.permissions import describe_purpose, get_iam_action
+from etcd_resize.model.aws.denials import sanitize_aws_message
+from etcd_resize_cli.cloud.session.permissions import describe_purpose, get_iam_action
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual import format_reading_hints
 

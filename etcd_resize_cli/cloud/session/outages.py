@@ -19,7 +19,7 @@ from etcd_resize.aws import is_transient_error
 from etcd_resize.aws.request_tokens import find_token_parameter
 from etcd_resize.aws.retries import READ_PREFIXES, has_met_outage
 from etcd_resize.errors import Unavailable
-from etcd_resize_cli.cloud.denials import CALL_ERRORS
+from etcd_resize_cli.cloud.session.denials import CALL_ERRORS
 from etcd_resize_cli.errors import FunctionOutageError
 
 OUTAGE_TIMEOUT_SECONDS = 120.0

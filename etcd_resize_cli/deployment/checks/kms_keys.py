@@ -7,17 +7,17 @@ from collections.abc import Iterator, Mapping
 from fnmatch import fnmatchcase
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.kms_keys import (
+from etcd_resize.model.aws.kms_keys import (
     COPY_KEY_PARAMETER,
     KEY_ARN_PATTERN,
     KEY_PARAMETERS,
     SNAPSHOT_KEY_PARAMETER,
     describe_key_in_upgrade,
 )
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.roles import ROLE_COMMAND, ServiceRole
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize_cli.cloud.iam.roles import ROLE_COMMAND, ServiceRole
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 

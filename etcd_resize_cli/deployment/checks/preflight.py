@@ -17,15 +17,17 @@ from etcd_resize.errors import InvalidRequest, Problem, Refused
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.replacement import MEMBER_NUMBERS
 from etcd_resize.planning.health.assessment import assess_cluster
+from etcd_resize.planning.network.hosted_zone_move import list_foreign_names
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
-from etcd_resize.planning.zone_move import list_foreign_names
-from etcd_resize_cli.cloud import denials, networks, snapshots
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report, fetch_report_or_empty
-from etcd_resize_cli.cloud.stacks import find_stack, get_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import find_stack, get_stack
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, fetch_report_or_empty
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.s3 import snapshots
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line import CommandLine
-from etcd_resize_cli.deployment import kms_keys, quota
+from etcd_resize_cli.deployment.checks import kms_keys, quota
 from etcd_resize_cli.deployment.release_template import check_new_stack_settings, get_parameter_defaults
 from etcd_resize_cli.diagnosis.zones.placement import describe_critical_zone, suggest_safer_size
 from etcd_resize_cli.errors import CommandError

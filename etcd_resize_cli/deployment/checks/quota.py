@@ -15,12 +15,12 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize.cloudformation.request import MAX_CLUSTER_SIZE
-from etcd_resize.model.text import format_command
-from etcd_resize_cli.cloud import account_plan
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.networks import list_zones_offering_instance_type
+from etcd_resize.model.formats.text import format_command
+from etcd_resize_cli.cloud.network.networks import list_zones_offering_instance_type
+from etcd_resize_cli.cloud.session import account_plan
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line import CommandLine
-from etcd_resize_cli.deployment import preview
+from etcd_resize_cli.deployment.messages import preview
 from etcd_resize_cli.stack_parameters import StackParameters
 
 QUOTA_CODE = "L-1216C47A"

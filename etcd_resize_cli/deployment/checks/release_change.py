@@ -6,12 +6,12 @@ import json
 import sys
 from contextlib import suppress
 
-from etcd_resize.model.versions import parse_release_number
+from etcd_resize.model.formats.versions import parse_release_number
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, find_stack
-from etcd_resize_cli.diagnosis.cluster_list import RELEASE_VERSION_PATTERN
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, find_stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.diagnosis.output.cluster_list import RELEASE_VERSION_PATTERN
 
 UNKNOWN_RELEASE = "unknown"
 

@@ -8,10 +8,10 @@ from etcd_resize.etcd import published, releases
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.health.assessment import assess_cluster
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import fetch_health_report
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.errors import CommandError
 

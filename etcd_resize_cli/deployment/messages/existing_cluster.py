@@ -6,7 +6,7 @@ The command cannot reach the cluster, so the examination itself is left to the s
 from __future__ import annotations
 
 from etcd_resize.etcd.options import parse_etcd_options
-from etcd_resize.planning.existing_cluster import describe_unreadable_settings
+from etcd_resize.planning.adoption.existing_cluster import describe_unreadable_settings
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 

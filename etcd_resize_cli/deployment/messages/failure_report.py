@@ -7,23 +7,23 @@ from itertools import takewhile
 
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize.model.aws.stack_status import StackStatus, WayOut
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
-from etcd_resize.model.stack_status import StackStatus, WayOut
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import is_operation_start
-from etcd_resize_cli.cloud.function_logs import fetch_log_events
-from etcd_resize_cli.cloud.roles import BOUNDARY_PARAMETER, parse_role_prefix
-from etcd_resize_cli.cloud.stack_failures import (
+from etcd_resize_cli.cloud.cloudformation.events import is_operation_start
+from etcd_resize_cli.cloud.cloudformation.stack_failures import (
     UPDATE_CANCELLED_MESSAGE,
     StackFailure,
     find_last_failures,
     iter_operation_start_times_and_failures,
 )
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis.advice import look_up_remedy
-from etcd_resize_cli.diagnosis.aws_errors import AWS_ERROR_ADVICE
-from etcd_resize_cli.diagnosis.missing_grants import MissingGrants, find_missing_grants
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.function_logs import fetch_log_events
+from etcd_resize_cli.cloud.iam.roles import BOUNDARY_PARAMETER, parse_role_prefix
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy
+from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE
+from etcd_resize_cli.diagnosis.remedies.missing_grants import MissingGrants, find_missing_grants
 
 
 def explain_last_failure(account: Account, stack: str, status: str = "") -> str:

@@ -6,9 +6,9 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
+from etcd_resize.model.aws.kms_keys import describe_key_changes
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
-from etcd_resize.model.kms_keys import describe_key_changes
-from etcd_resize_cli.deployment import costs
+from etcd_resize_cli.deployment.messages import costs
 from etcd_resize_cli.stack_parameters import StackParameters
 
 ResourceChange = Mapping[str, Any]

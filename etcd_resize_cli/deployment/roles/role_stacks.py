@@ -13,12 +13,15 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import build_update_parameters, format_aws_error, format_tags, paginate, parse_tags
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import denials, outages
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.role_prefixes import find_prefix_error
-from etcd_resize_cli.cloud.roles import (
+from etcd_resize_cli.cloud.cloudformation.stacks import (
+    Stack,
+    find_stack,
+    get_stack,
+)
+from etcd_resize_cli.cloud.iam.role_prefixes import find_prefix_error
+from etcd_resize_cli.cloud.iam.roles import (
     PREFIX_ROLE_TEMPLATE_NAME,
     ROLE_COMMAND,
     ROLE_NAME,
@@ -31,14 +34,11 @@ from etcd_resize_cli.cloud.roles import (
     get_bundled_role_revision,
     list_role_prefixes,
 )
+from etcd_resize_cli.cloud.session import denials, outages
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    find_stack,
-    get_stack,
-)
 from etcd_resize_cli.deployment import parameters
-from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.deployment.messages.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
 
 TEMPLATE_PREFIX_PARAMETER = "Prefix"

@@ -12,11 +12,14 @@ from dataclasses import dataclass, field, replace
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.roles import (
+from etcd_resize_cli.cloud.cloudformation.stacks import (
+    Stack,
+    find_deleted_failed_stack,
+    find_stack,
+)
+from etcd_resize_cli.cloud.iam.roles import (
     BOUNDARY_PARAMETER,
     CREATE_DEFAULT_ROLE_ADVICE,
     OUTDATED_ROLE_PROBLEM,
@@ -33,14 +36,11 @@ from etcd_resize_cli.cloud.roles import (
     parse_role_prefix,
     try_list_role_prefixes,
 )
-from etcd_resize_cli.cloud.stacks import (
-    Stack,
-    find_deleted_failed_stack,
-    find_stack,
-)
-from etcd_resize_cli.deployment import kms_keys
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis.outdated_role import (
+from etcd_resize_cli.deployment.checks import kms_keys
+from etcd_resize_cli.diagnosis.remedies.outdated_role import (
     is_role_outdated,
 )
 from etcd_resize_cli.errors import CommandError

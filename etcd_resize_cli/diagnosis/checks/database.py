@@ -7,13 +7,13 @@ from dataclasses import replace
 
 from etcd_resize.etcd.tuning import estimate_page_cache_bytes
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS, MAX_QUOTA_BYTES
-from etcd_resize.model.report import HealthReport, ReportedMember
-from etcd_resize.model.text import format_hash_comparison_command
+from etcd_resize.model.formats.text import format_hash_comparison_command
+from etcd_resize.model.health.report import HealthReport, ReportedMember
 from etcd_resize.planning.health.assessment import (
     Condition,
 )
 from etcd_resize.planning.health.evidence import MIB
-from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.safety import judge_removal
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (

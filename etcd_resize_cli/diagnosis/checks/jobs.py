@@ -7,12 +7,12 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from etcd_resize.errors import Problem, ProblemKind
-from etcd_resize.model.jobs import Job, JobFailure
-from etcd_resize.model.report import HealthReport
+from etcd_resize.model.health.report import HealthReport
+from etcd_resize.model.maintenance.jobs import Job, JobFailure
 from etcd_resize_cli.diagnosis.actions import REPAIR, SNAPSHOT, Action, Subcommand
-from etcd_resize_cli.diagnosis.advice import look_up_runtime_remedy
 from etcd_resize_cli.diagnosis.checks.stack import RECENT_SNAPSHOT_SECONDS
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
+from etcd_resize_cli.diagnosis.remedies.advice import look_up_runtime_remedy
 from etcd_resize_cli.diagnosis.situation import Situation
 
 

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.formats.versions import parse_version
 from etcd_resize.model.membership import (
     ProbeFailure,
     compute_quorum_size,
 )
-from etcd_resize.model.text import format_command
-from etcd_resize.model.versions import parse_version
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Condition,

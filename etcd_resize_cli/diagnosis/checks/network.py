@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Network
 
-from etcd_resize_cli.cloud.security_rules import ALL_ADDRESSES, FUNCTION_GROUP, MEMBER_GROUP, Rule
+from etcd_resize_cli.cloud.network.security_rules import ALL_ADDRESSES, FUNCTION_GROUP, MEMBER_GROUP, Rule
 from etcd_resize_cli.diagnosis.actions import AwsCommand
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation

@@ -11,9 +11,9 @@ import re
 from collections.abc import Collection, Iterable
 
 from etcd_resize.errors import Problem
-from etcd_resize.model import snapshot_names
+from etcd_resize.model.health.report import UNAVAILABLE, HealthReport, ReportedFindings
 from etcd_resize.model.membership import compute_quorum_size, parse_host
-from etcd_resize.model.report import UNAVAILABLE, HealthReport, ReportedFindings
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.health.assessment import Condition, Quorum
 from etcd_resize_cli import release_files
 from etcd_resize_cli.diagnosis.actions import Restart, Subcommand, format_actions

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize.model.stack_status import WayOut
+from etcd_resize.model.aws.stack_status import WayOut
 from etcd_resize_cli.diagnosis.actions import Action, AwsCommand, Subcommand
 from etcd_resize_cli.diagnosis.checks.stack_status import check_stack_status
 from etcd_resize_cli.diagnosis.findings import Finding

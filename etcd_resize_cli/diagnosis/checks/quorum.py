@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize.model.instances import TERMINATED, MemberInstance
+from etcd_resize.model.aws.instances import TERMINATED, MemberInstance
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
@@ -15,8 +15,8 @@ from etcd_resize.planning.health.assessment import (
     join_names,
 )
 from etcd_resize.planning.health.slowness import describe_slowness
+from etcd_resize.planning.maintenance.restarts import explain_wait_for_quorum
 from etcd_resize.planning.recovery.sources import may_indicate_damaged_data
-from etcd_resize.planning.restarts import explain_wait_for_quorum
 from etcd_resize.planning.safety import ACCESS_REMEDY
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,

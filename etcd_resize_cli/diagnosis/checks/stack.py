@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
     SNAPSHOT,

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_resize.errors import FAILED_DELETION_PAGE, FAILED_DELETION_REMEDY
-from etcd_resize.model.stack_status import WayOut
-from etcd_resize_cli.cloud.ways_out import FAILED_IMPORT, describe_disabled_rollback
+from etcd_resize.model.aws.stack_status import WayOut
+from etcd_resize_cli.cloud.cloudformation.ways_out import FAILED_IMPORT, describe_disabled_rollback
 from etcd_resize_cli.diagnosis.actions import REPAIR, AwsCommand, Subcommand, build_protection_action
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation

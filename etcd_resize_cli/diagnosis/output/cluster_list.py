@@ -16,15 +16,16 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.health.report import (
     HEALTHY,
     HealthReport,
 )
-from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli import formatting
-from etcd_resize_cli.cloud import denials, stacks
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis import findings, observation
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize_cli.diagnosis.checks.network import check_client_rules, check_cluster_rules
 from etcd_resize_cli.diagnosis.checks.quorum import check_unfenced_instances
 from etcd_resize_cli.diagnosis.findings import choose_next_command, serialize_finding
+from etcd_resize_cli.diagnosis.output.summary import format_health_headline
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.diagnosis.summary import format_health_headline
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict
 
 

@@ -14,13 +14,13 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 
 from etcd_resize.aws import paginate
-from etcd_resize.model import log_keys
-from etcd_resize.model.log_keys import StoredLog
-from etcd_resize.model.maintenance_operations import LogUploads, UploadMemberLogs
-from etcd_resize.model.text import format_command
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import send_request
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.maintenance import log_keys
+from etcd_resize.model.maintenance.log_keys import StoredLog
+from etcd_resize.model.maintenance.maintenance_operations import LogUploads, UploadMemberLogs
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.streams import escape_output

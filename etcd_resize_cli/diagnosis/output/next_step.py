@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from etcd_resize_cli.cloud import config_folder, denials, stacks
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.session import config_folder, denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.diagnosis import observation, summary
+from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
+from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.manual import format_reading_hints
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
-from etcd_resize.model.maintenance_operations import ReportPrefixUsage
-from etcd_resize.model.text import escape_text
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import send_request
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.formats.text import escape_text
+from etcd_resize.model.maintenance.maintenance_operations import ReportPrefixUsage
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.formatting import format_table
 

@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.adoption import PEER_NAME_CHECK
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_status import Phase, StackStatus
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.model.health.report import (
     HealthReport,
     ReportedMember,
 )
+from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK
 from etcd_resize.model.specs import ADVERTISED_NAME
-from etcd_resize.model.stack_status import Phase, StackStatus
-from etcd_resize.model.text import format_name
 from etcd_resize.planning.health.assessment import (
     Quorum,
 )

@@ -5,7 +5,7 @@ etcd keeps these keys outside its database file, which is all that a snapshot or
 
 from __future__ import annotations
 
-from etcd_resize.model.report import HealthReport
+from etcd_resize.model.health.report import HealthReport
 from etcd_resize.planning import v2_api
 
 _PAGE = "docs/guides/snapshots.md#keys-of-the-v2-api"

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable
 
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, Problem
-from etcd_resize.model.denials import WITHOUT_DNS, WITHOUT_TLS, select_hints
-from etcd_resize_cli.diagnosis.aws_errors import AWS_ERROR_ADVICE, Advice
+from etcd_resize.model.aws.denials import WITHOUT_DNS, WITHOUT_TLS, select_hints
+from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE, Advice
 
 _MARKDOWN_LINK_PATTERN = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
 

@@ -15,13 +15,14 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.errors import MISSING_PERMISSION_PAGE
-from etcd_resize_cli.cloud import denials, roles
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stack_failures import StackFailure
-from etcd_resize_cli.cloud.stacks import Stack, find_stack
+from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, find_stack
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.actions import Action, AwsCommand, Subcommand
-from etcd_resize_cli.diagnosis.advice import look_up_advice
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
+from etcd_resize_cli.diagnosis.remedies.advice import look_up_advice
 
 POLICIES_PARAMETER = "ManagedPolicyArns"
 _PURPOSE = "check the service role"

@@ -6,16 +6,16 @@ from collections.abc import Mapping
 from typing import Any
 
 from etcd_resize.errors import Problem
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.roles import (
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.iam.roles import (
     OUTDATED_ROLE_PROBLEM,
     ServiceRole,
     find_service_role,
     get_declared_role_revision,
     get_role_prefix,
 )
-from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.compatibility.role_revision import infer_role_revision
 
 

@@ -11,16 +11,20 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstance
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstance
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.health.report import (
     HealthReport,
 )
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.model.text import format_command
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
-from etcd_resize_cli.cloud.events import MEMBER_STACK_NAME_PATTERN
-from etcd_resize_cli.cloud.power_failures import EVIDENCE_LIFETIME_SECONDS, STOP_TIMEOUT_SECONDS, PowerFailure
-from etcd_resize_cli.cloud.stack_failures import StackFailure
+from etcd_resize_cli.cloud.cloudformation.events import MEMBER_STACK_NAME_PATTERN
+from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
+from etcd_resize_cli.cloud.ec2.power_failures import (
+    EVIDENCE_LIFETIME_SECONDS,
+    STOP_TIMEOUT_SECONDS,
+    PowerFailure,
+)
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import suggest_larger_instance_type

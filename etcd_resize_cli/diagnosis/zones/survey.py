@@ -9,15 +9,17 @@ from dataclasses import replace
 from typing import Any
 
 from etcd_resize.aws import paginate
-from etcd_resize.model.instances import FAILED_ZONE_STATES, MemberInstance
-from etcd_resize.model.stack_status import Phase
-from etcd_resize.model.text import format_command
-from etcd_resize.planning.vpc import Ec2Description, find_route_table, lacks_route_to_s3
-from etcd_resize_cli.cloud import denials, networks, power_failures
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.networks import list_zones_offering_instance_type
-from etcd_resize_cli.cloud.stack_failures import StackFailure
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.aws.instances import FAILED_ZONE_STATES, MemberInstance
+from etcd_resize.model.aws.stack_status import Phase
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.planning.network.vpc import Ec2Description, find_route_table, lacks_route_to_s3
+from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.ec2 import power_failures
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.network.networks import list_zones_offering_instance_type
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.situation import Situation

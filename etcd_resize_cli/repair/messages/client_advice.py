@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from etcd_resize.model.recovery_preview import LeaseSummary
-from etcd_resize.model.text import format_name
-from etcd_resize_cli.repair import patroni_steps
-from etcd_resize_cli.repair.patroni_steps import PATRONI_PAGE, SAFE_ORDER_PAGE
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.model.recovery.preview import LeaseSummary
+from etcd_resize_cli.repair.messages import patroni_steps
+from etcd_resize_cli.repair.messages.patroni_steps import PATRONI_PAGE, SAFE_ORDER_PAGE
 
 MAX_NAMES_SHOWN = 20
 """The maximum number of prefixes or users that a text lists. Patroni's steps always list all clusters."""

@@ -10,7 +10,9 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.recovery_preview import (
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.model.formats.versions import parse_version
+from etcd_resize.model.recovery.preview import (
     LEASES_AUTO,
     LEASES_KEEP,
     MAX_LOCK_TTL_SECONDS,
@@ -18,9 +20,7 @@ from etcd_resize.model.recovery_preview import (
     RecoveryPreview,
     RecoverySource,
 )
-from etcd_resize.model.text import format_name
-from etcd_resize.model.versions import parse_version
-from etcd_resize_cli.repair.client_advice import MAX_NAMES_SHOWN
+from etcd_resize_cli.repair.messages.client_advice import MAX_NAMES_SHOWN
 
 REVISION_BUMP_VERSION = (3, 5, 10)
 """The first version of etcd that can bump the revision in a restore. Only that notifies the watchers."""

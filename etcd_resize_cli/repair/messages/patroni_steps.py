@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from etcd_resize.model.text import format_command, format_name, protect_operand
+from etcd_resize.model.formats.text import format_command, format_name, protect_operand
 
 PATRONI_PAGE = "docs/incidents/patroni-recovery.md"
 SAFE_ORDER_PAGE = "docs/incidents/safe-order.md"

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from etcd_resize.model.prefix_restore import KeyCategory, KeyTally, PrefixRestorePlan, PrefixRestoreProgress
+from etcd_resize.model.recovery.prefix_restore import (
+    KeyCategory,
+    KeyTally,
+    PrefixRestorePlan,
+    PrefixRestoreProgress,
+)
 
 TOO_LARGE_TEXT = "skipped: too large for a guarded write within etcd's MaxRequestBytes"
 SKIPPED_CATEGORY_TEXTS: Mapping[KeyCategory, str] = {

@@ -13,8 +13,9 @@ from uuid import uuid4
 from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console
 
-from etcd_resize.model.key_values import encode_key
-from etcd_resize.model.prefix_restore import (
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.probes.key_values import encode_key
+from etcd_resize.model.recovery.prefix_restore import (
     PROOF_FILE,
     SNAPSHOT_FILE,
     PrefixRestorePlan,
@@ -22,16 +23,20 @@ from etcd_resize.model.prefix_restore import (
     PrefixRestoreRequest,
     format_run_folder,
 )
-from etcd_resize.model.s3_uris import parse_s3_uri
 from etcd_resize.planning.recovery.prefix_restore import format_key
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.keys import KEY_FILE
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import send_request
-from etcd_resize_cli.cloud.stacks import Stack, describe_missing_stack, find_stack, require_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import (
+    Stack,
+    describe_missing_stack,
+    find_stack,
+    require_cluster_stack,
+)
+from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import confirm_with_stack_name
-from etcd_resize_cli.repair import prefix_restore_texts as texts
+from etcd_resize_cli.repair.messages import prefix_restore_texts as texts
 
 RESUME_ADVICE = "Keys that are already restored stay. To restore the others, run the same command again."
 

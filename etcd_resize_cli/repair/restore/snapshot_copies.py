@@ -12,13 +12,13 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import format_aws_error, paginate
 from etcd_resize.aws.queries import get_bucket_region
-from etcd_resize.model import snapshot_names
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.snapshots import AUTHORITY_EXPORT_FILE, PARAMETERS_FILE, SNAPSHOTS_PREFIX
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER, MEMBER_NUMBERS
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize.model.snapshots import AUTHORITY_EXPORT_FILE, PARAMETERS_FILE, SNAPSHOTS_PREFIX
-from etcd_resize.model.text import format_command
-from etcd_resize_cli.cloud import networks
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.deployment.hcl import MANAGED_BY_PARAMETER
 from etcd_resize_cli.errors import CommandError

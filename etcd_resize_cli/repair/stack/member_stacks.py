@@ -6,13 +6,13 @@ from typing import Any
 
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import list_stack_resources
-from etcd_resize.model.stack_description import is_nested_stack, parse_stack_name
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.instance_power import is_protection_enabled
-from etcd_resize_cli.cloud.retained_resources import build_retain_option
+from etcd_resize.model.aws.stack_description import is_nested_stack, parse_stack_name
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.cloudformation.retained_resources import build_retain_option
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_stack
+from etcd_resize_cli.cloud.ec2.instance_power import is_protection_enabled
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack, get_stack
 from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 
 

@@ -19,16 +19,17 @@ from typing import Any
 from rich.console import Console
 
 from etcd_resize.aws import build_update_parameters
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud import resource_inventory, uploads
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud import resource_inventory
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template, find_stack, get_stack
+from etcd_resize_cli.cloud.iam.roles import get_role_prefix
 from etcd_resize_cli.cloud.resource_inventory import REPAIR_METADATA_KEY, StackResource
-from etcd_resize_cli.cloud.roles import get_role_prefix
+from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template, find_stack, get_stack
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
-from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.deployment.messages.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
 
 DEPENDENT_RESOURCE_TYPES = {

@@ -14,16 +14,17 @@ from rich.console import Console
 
 from etcd_resize.aws import find_instances, paginate
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.instances import TERMINATED
-from etcd_resize.model.stack_description import parse_stack_name
-from etcd_resize.model.stack_status import StackStatus, WayOut
-from etcd_resize.model.text import format_command
-from etcd_resize_cli.cloud import denials, events
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize.model.aws.instances import TERMINATED
+from etcd_resize.model.aws.stack_description import parse_stack_name
+from etcd_resize.model.aws.stack_status import StackStatus, WayOut
+from etcd_resize.model.formats.text import format_command
+from etcd_resize_cli.cloud.cloudformation import events
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.resource_inventory import FUNCTION_TYPE, Inventory, StackResource, list_resources
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import failure_report
+from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.errors import CommandError
 
 INSTANCE_TYPE, INTERFACE_TYPE = "AWS::EC2::Instance", "AWS::EC2::NetworkInterface"

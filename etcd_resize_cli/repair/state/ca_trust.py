@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from functools import cached_property
 
-from etcd_resize.model.pem import extract_blocks
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.repair.cluster_connection import ClusterConnection
-from etcd_resize_cli.repair.object_versions import find_untrusted_ca_versions
-from etcd_resize_cli.repair.state_bucket import CA_OBJECT_NAME, FUNCTION_CERTIFICATE_OBJECT_NAME, StateBucket
+from etcd_resize.model.certificates.pem import extract_blocks
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
+from etcd_resize_cli.repair.state.object_versions import find_untrusted_ca_versions
+from etcd_resize_cli.repair.state.state_bucket import (
+    CA_OBJECT_NAME,
+    FUNCTION_CERTIFICATE_OBJECT_NAME,
+    StateBucket,
+)
 
 
 class CaTrust:

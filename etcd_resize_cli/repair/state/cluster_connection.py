@@ -12,19 +12,19 @@ from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list
 from etcd_resize.cloudformation.request import parse_setting
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
-from etcd_resize.model import snapshot_names
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Credentials, DesiredMember, User
-from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.rules import choose_snapshot_source
 from etcd_resize_cli.access import bundles, connection
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
-from etcd_resize_cli.cloud.invocations import invoke_function, retry_read
-from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template, get_stack
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template, get_stack
+from etcd_resize_cli.cloud.functions.invocations import invoke_function, retry_read
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.state_bucket import FUNCTION_CERTIFICATE_OBJECT_NAME, StateBucket
+from etcd_resize_cli.repair.state.state_bucket import FUNCTION_CERTIFICATE_OBJECT_NAME, StateBucket
 from etcd_resize_cli.templates import TemplateEvaluator
 
 

@@ -12,10 +12,10 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.encryption import build_encryption_parameters
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.object_versions import ObjectHistory, ObjectVersion, parse_object_histories
+from etcd_resize_cli.repair.state.object_versions import ObjectHistory, ObjectVersion, parse_object_histories
 
 CA_OBJECT_NAME, FUNCTION_CERTIFICATE_OBJECT_NAME = "pki/authority", "pki/function"
 CONDITION_FAILED_CODES = {"PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey"}

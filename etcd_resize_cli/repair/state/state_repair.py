@@ -10,16 +10,20 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
-from etcd_resize.model.certificate_operations import RenewStackCertificates
+from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize.model.records import get_member_record_key
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.invocations import send_request
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.repair.ca_trust import CaTrust
-from etcd_resize_cli.repair.cluster_connection import ClusterConnection
-from etcd_resize_cli.repair.object_versions import ObjectHistory
-from etcd_resize_cli.repair.state_bucket import CA_OBJECT_NAME, FUNCTION_CERTIFICATE_OBJECT_NAME, StateBucket
-from etcd_resize_cli.repair.state_writer import StateWriter
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.repair.state.ca_trust import CaTrust
+from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
+from etcd_resize_cli.repair.state.object_versions import ObjectHistory
+from etcd_resize_cli.repair.state.state_bucket import (
+    CA_OBJECT_NAME,
+    FUNCTION_CERTIFICATE_OBJECT_NAME,
+    StateBucket,
+)
+from etcd_resize_cli.repair.state.state_writer import StateWriter
 
 
 @dataclass(frozen=True)

@@ -14,17 +14,17 @@ from etcd_resize.aws.queries import parse_image
 from etcd_resize.cloudformation.request import omit_default_properties, parse_stored_settings
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.instance import base_user_data
+from etcd_resize.model.aws.stack_status import WayOut
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.formats.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import MemberRecord, State, StoredSettings, get_member_record_key
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
-from etcd_resize.model.stack_status import WayOut
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import state_rebuild
-from etcd_resize_cli.repair.cluster_connection import ClusterConnection
-from etcd_resize_cli.repair.state_bucket import StateBucket
+from etcd_resize_cli.repair.state import state_rebuild
+from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
+from etcd_resize_cli.repair.state.state_bucket import StateBucket
 
 
 class StateWriter:

@@ -32,9 +32,9 @@ from etcd_resize.errors import (
     Retryable,
     Unavailable,
 )
-from etcd_resize.model.denials import DenialHint, build_denial, sanitize_aws_message
+from etcd_resize.model.aws.denials import DenialHint, build_denial, sanitize_aws_message
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.stack_status import StackStatus
 
 CLIENT_CONFIG = Config(
     connect_timeout=3, read_timeout=20, retries={"total_max_attempts": 3, "mode": "standard"}

@@ -24,18 +24,18 @@ from etcd_resize.aws import (
 )
 from etcd_resize.aws.queries import fetch_console_output, is_from_nested_stack, parse_image
 from etcd_resize.errors import RETRY_LATER_REMEDY, Forbidden, NoCapacity, Refused, UnusableSource
-from etcd_resize.model.console import find_failure_line, find_last_line
-from etcd_resize.model.denials import WITHOUT_PROTECTION, DenialHint
-from etcd_resize.model.instances import (
+from etcd_resize.model.aws.console import find_failure_line, find_last_line
+from etcd_resize.model.aws.denials import WITHOUT_PROTECTION, DenialHint
+from etcd_resize.model.aws.instances import (
     FAILED_ZONE_STATES,
     INSUFFICIENT_CAPACITY_CODE,
     TERMINATED,
     Ec2Status,
     ImageDescription,
 )
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.plan import format_replacement_remedy
-from etcd_resize.model.text import format_command
 
 _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
 """EC2 changes one attribute per call. The stop protection also keeps CloudFormation from restarting a voting member."""

@@ -13,8 +13,8 @@ from dataclasses import replace
 
 from etcd_resize.aws import get_error_code, translate_aws_errors
 from etcd_resize.errors import Forbidden, Refused
-from etcd_resize.model.denials import DenialHint
-from etcd_resize.model.kms_keys import UNUSABLE_KEY_REMEDY
+from etcd_resize.model.aws.denials import DenialHint
+from etcd_resize.model.aws.kms_keys import UNUSABLE_KEY_REMEDY
 
 _KMS_DENIAL_PATTERN = re.compile(r"\bkms:[A-Z]|customer master key")
 """Matches the denials that S3 passes on from KMS. KMS also denies the decryption with a key that was deleted."""

@@ -19,7 +19,7 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.model.s3_uris import parse_s3_uri
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
 
 PART_BYTES = 16 * 1024 * 1024
 STREAM_PART_BYTES = 8 * 1024 * 1024

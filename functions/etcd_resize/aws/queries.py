@@ -14,12 +14,12 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import STACK_ID_TAG, paginate, parse_tags
 from etcd_resize.errors import Refused
+from etcd_resize.model.aws.instances import ImageDescription
+from etcd_resize.model.aws.stack_description import is_nested_stack, parse_stack_name
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.dns import DnsRecord, ZoneSummary, get_record_key, normalize_name
 from etcd_resize.model.events import HistoryEntry
-from etcd_resize.model.instances import ImageDescription
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize.model.stack_description import is_nested_stack, parse_stack_name
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
 
 SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - not a password
 """Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""

@@ -18,7 +18,7 @@ from typing import Any, TypeAlias, TypeVar
 from botocore.exceptions import ConnectionError as BotoConnectionError
 from botocore.exceptions import ConnectTimeoutError, EndpointConnectionError, HTTPClientError
 
-from etcd_resize.model.instances import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
 
 RETRY_SECONDS = 5.0
 """How long a call is retried after its first failure."""

@@ -18,7 +18,7 @@ from etcd_resize.aws import (
     translate_aws_errors,
 )
 from etcd_resize.aws.queries import is_from_nested_stack
-from etcd_resize.planning.vpc import (
+from etcd_resize.planning.network.vpc import (
     CreateEndpoint,
     DeleteEndpoint,
     EndpointStep,

@@ -24,7 +24,7 @@ from etcd_resize.cloudformation.request import TlsSettings
 from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.specs import CA_FILE
-from etcd_resize.planning.clients import format_date
+from etcd_resize.planning.access.clients import format_date
 from etcd_resize.planning.health.authorities import EXPIRED_CA_HELP
 
 CA_DOCUMENT = "pki/authority"

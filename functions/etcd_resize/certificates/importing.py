@@ -19,9 +19,9 @@ from etcd_resize.certificates.issuing import read_renewed_serials
 from etcd_resize.certificates.lazy_import import pki
 from etcd_resize.certificates.revocation import CRL_CUTOFF_KEY, add_revoked_serials, read_revoked_serials
 from etcd_resize.errors import Missing, Refused
-from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.certificates.client_registry import ClientRegistry
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.records import ManagedMember
-from etcd_resize.model.serialization import from_dict, to_dict
 
 
 def ensure_authorities(authority: CertificateAuthority) -> None:

@@ -23,10 +23,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, paddin
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_resize.errors import InvalidRequest
+from etcd_resize.model.certificates.pem import extract_blocks, normalize_blocks
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.pem import extract_blocks, normalize_blocks
-from etcd_resize.planning.ca_constraints import CaConstraints
-from etcd_resize.planning.clients import MAX_REVOKED_CERTIFICATES
+from etcd_resize.planning.access.ca_constraints import CaConstraints
+from etcd_resize.planning.access.clients import MAX_REVOKED_CERTIFICATES
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import (

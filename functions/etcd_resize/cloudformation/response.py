@@ -25,6 +25,7 @@ from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
 from etcd_resize.errors import InvalidRequest, quote_value, shorten_message
+from etcd_resize.model.formats.text import add_stack_option, escape_text
 from etcd_resize.model.membership import (
     ClusterView,
     Member,
@@ -34,7 +35,6 @@ from etcd_resize.model.membership import (
     parse_host,
 )
 from etcd_resize.model.records import State
-from etcd_resize.model.text import add_stack_option, escape_text
 
 LOOPBACK_RESPONSES_VARIABLE = "ANSWERS_ON_LOOPBACK"
 """The environment variable that is set when CloudFormation is emulated on the same host. Responses are then sent

@@ -21,15 +21,15 @@ Release 0.2:
 - ``cloudformation.request`` accepts the Delete of ``VOTER_RESOURCE_TYPE``.
 - ``cloudformation.user_data_parts`` does not split UserData that this release returned in one piece.
 - ``model.specs.CRL_ETCD_KEY`` is the key from which its instances read the revocation list.
-- ``maintenance.renewal`` and ``planning.clients`` allow for instances that report and receive no certificates.
-- ``planning.dns`` lets the rollback of the update from this release delete the DNS records of the voters.
+- ``maintenance.renewal`` and ``planning.access.clients`` allow for instances that report and receive no certificates.
+- ``planning.network.dns`` lets the rollback of the update from this release delete the DNS records of the voters.
 - ``resources.member`` supplies ``RootDevice``, and ``resources.cluster`` protects the instances again.
 
 Release 0.4 and earlier:
 
 - ``certificates.issuing`` replaces a shared client certificate that has a common name.
 - ``handlers.network`` keeps the public addresses of existing members.
-- ``planning.vpc`` replaces or adopts the S3 endpoint that was a resource of the stack.
+- ``planning.network.vpc`` replaces or adopts the S3 endpoint that was a resource of the stack.
 - ``resources.settings.markers`` and ``planning.replacement.markers`` derive the replacement markers, which were not
   stored.
 - ``instance.agent`` tolerates a negative exit count, and ``instance.instance_files`` ignores ineffective options.
@@ -47,17 +47,18 @@ Release 0.5 and earlier:
 
 Release 0.6 and earlier:
 
-- ``handlers.network`` and ``planning.check_memory`` keep the old default of ``SnapshotCheckMemory``.
+- ``handlers.network`` and ``planning.maintenance.check_memory`` keep the old default of ``SnapshotCheckMemory``.
 - ``instance.agent`` sends unsigned commands to old agents, and ``instance.agent_status`` parses their status. For
   them, every command contains a certificate and the revocation list, and new CAs come with a voucher.
-- ``planning.clients`` keeps the revocation list short enough for old agents.
+- ``planning.access.clients`` keeps the revocation list short enough for old agents.
 
 Release 0.7 and earlier:
 
-- ``engine.ca_import`` records that the members with which this release has joined a cluster accept peers of any name.
+- ``engine.adoption.ca_import`` records that the members with which this release has joined a cluster accept peers of
+  any name.
 - ``etcd.proxy_operations`` omits the argument ``required_index``, which the old proxy function rejects.
 - ``handlers.network`` accepts a template without the property ``SubnetIds``.
-- ``model.report`` infers from a member's version that it has answered.
+- ``model.health.report`` infers from a member's version that it has answered.
 
 Release 0.8 and earlier:
 
@@ -66,9 +67,9 @@ Release 0.8 and earlier:
 - ``model.records`` lists a member in ``dns_names`` only once the template does. The update from this release therefore
   withdraws no address, which its function could not publish again in a rollback.
 - ``model.records`` stores a snapshot's hash, which this release requires, in a form that it never compares.
-- ``model.restart_lock`` keeps the only field that this release reads. ``planning.restarts`` restarts no serving member
-  during an update, because this release removes members without the lock.
-- ``model.report`` distinguishes members that agree from members that were not compared.
+- ``model.restart_lock`` keeps the only field that this release reads. ``planning.maintenance.restarts`` restarts no
+  serving member during an update, because this release removes members without the lock.
+- ``model.health.report`` distinguishes members that agree from members that were not compared.
 - ``resources.settings.preflight`` accepts an update that changes no member during a split brain, because the stack
   needs that update before it can save the members' data.
 - ``engine.new_members`` completes stored settings that lack the name and the architecture of the image.

@@ -14,10 +14,10 @@ from etcd_resize.cloudformation.request import Request, Settings
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.etcd.releases import DISTRIBUTION
+from etcd_resize.model.aws.stack_description import is_nested_stack, parse_stack_name
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, is_tls
 from etcd_resize.model.records import ManagedMember, State
-from etcd_resize.model.stack_description import is_nested_stack, parse_stack_name
 
 LegacyRecords = tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]]
 """The cluster record of release 0.2, and its member records by ``name@address``."""

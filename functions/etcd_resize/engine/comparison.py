@@ -9,8 +9,8 @@ from dataclasses import replace
 
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import MalformedRecord, Refused, Retryable
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.instances import TERMINATED
+from etcd_resize.model.aws.instances import TERMINATED
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import State
 from etcd_resize.planning.health.comparison import Comparison, ComparisonInput, compare_members

@@ -15,6 +15,7 @@ from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
 from etcd_resize.errors import GaveUp, OutOfTime, Problem, Refused, Retryable
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
@@ -40,7 +41,6 @@ from etcd_resize.model.plan import (
     Wait,
     WaitUntilStable,
 )
-from etcd_resize.model.text import format_command
 from etcd_resize.planning.health.startup import START_GRACE_SECONDS
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
 

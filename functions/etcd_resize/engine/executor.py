@@ -25,6 +25,7 @@ from etcd_resize.instance.agent import (
     build_start_command,
     build_stop_command,
 )
+from etcd_resize.model.aws.stack_description import build_cluster_token
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import DesiredMember, Identity, Member
 from etcd_resize.model.plan import (
@@ -42,7 +43,6 @@ from etcd_resize.model.plan import (
     UnprotectInstance,
 )
 from etcd_resize.model.records import ManagedMember, RecoveryRecord
-from etcd_resize.model.stack_description import build_cluster_token
 from etcd_resize.planning.rules import Progress
 
 logger = logging.getLogger(__name__)

@@ -14,9 +14,9 @@ from etcd_resize.engine.stack import with_published_etcd_releases
 from etcd_resize.errors import InvalidRequest, Problem, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
+from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import State, StoredSettings
-from etcd_resize.model.stack_description import parse_stack_name
 from etcd_resize.planning import new_members as decisions
 from etcd_resize.planning.new_members import JoinObstacle, NewMember, RunningCluster
 

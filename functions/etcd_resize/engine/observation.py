@@ -9,9 +9,9 @@ from dataclasses import replace
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.model.console import shows_denied_download
-from etcd_resize.model.denials import build_denial
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.aws.console import shows_denied_download
+from etcd_resize.model.aws.denials import build_denial
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, Member, format_hex_id
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX

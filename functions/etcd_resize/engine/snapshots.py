@@ -10,10 +10,10 @@ from etcd_resize.errors import Refused, Unanswered
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
-from etcd_resize.model import snapshot_names
+from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.instance_status import DATABASE_FILE
 from etcd_resize.model.membership import Member
-from etcd_resize.model.s3_uris import get_file_name
+from etcd_resize.model.recovery import snapshot_names
 
 logger = logging.getLogger(__name__)
 

@@ -8,11 +8,11 @@ from dataclasses import replace
 
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.health.history import HealthHistory
+from etcd_resize.model.health.report import HealthReport, StoredMember
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import State
-from etcd_resize.model.report import HealthReport, StoredMember
 from etcd_resize.planning.health import startup
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster, assess_view
 from etcd_resize.planning.health.causes import find_causes

@@ -12,7 +12,7 @@ from contextlib import suppress
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import DENIAL_REMEDY, REPAIR_COMMAND, Forbidden, Refused, Retryable
-from etcd_resize.model.instances import TERMINATED
+from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.plan import ProtectInstance
 from etcd_resize.model.records import ManagedMember
 

@@ -20,7 +20,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.connection import CHANGE_TIMEOUT_SECONDS, MAX_RESPONSE_BYTES
 from etcd_resize.instance.reachability import close_error_response
-from etcd_resize.model.key_values import (
+from etcd_resize.model.probes.key_values import (
     EncodedKeyPage,
     GuardedWrite,
     RejectedWrites,
@@ -29,7 +29,7 @@ from etcd_resize.model.key_values import (
     encode_key,
     group_writes,
 )
-from etcd_resize.model.load import LiveData
+from etcd_resize.model.probes.load import LiveData
 
 FIRST_RANGE_KEYS, MAX_RANGE_KEYS, RANGE_BYTES = 8, 256, 2 * 1024**2
 """The limits of one read. etcd can limit only the number of keys, so that number adapts to the size of the values."""

@@ -20,9 +20,14 @@ from etcd_resize.instance.instance_files import (
     get_etcd_flag_name,
 )
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
-from etcd_resize.model.parsers import Parser, make_choice_parser, make_integer_parser, make_regex_parser
-from etcd_resize.model.text import QUOTE_CHARACTERS, describe_refused_character
-from etcd_resize.model.versions import parse_version
+from etcd_resize.model.formats.parsers import (
+    Parser,
+    make_choice_parser,
+    make_integer_parser,
+    make_regex_parser,
+)
+from etcd_resize.model.formats.text import QUOTE_CHARACTERS, describe_refused_character
+from etcd_resize.model.formats.versions import parse_version
 
 Options: TypeAlias = tuple[tuple[str, str], ...]
 """Pairs of an option's name in ``SUPPORTED_OPTIONS`` and its value, sorted by name."""

@@ -22,11 +22,10 @@ from etcd_resize.errors import (
     Unreached,
 )
 from etcd_resize.etcd import proxy_operations as operations
+from etcd_resize.model.formats.operation import ResponseT
+from etcd_resize.model.formats.serialization import from_dict, to_arguments
+from etcd_resize.model.health.dns_check import NameLookup
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
-from etcd_resize.model.load import LiveData
-from etcd_resize.model.member_activity import MemberActivity
-from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
     ClusterExamination,
@@ -36,11 +35,12 @@ from etcd_resize.model.membership import (
     Member,
     User,
 )
-from etcd_resize.model.name_check import NameLookup
-from etcd_resize.model.operation import ResponseT
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.port_probes import PortProbes
-from etcd_resize.model.serialization import from_dict, to_arguments
+from etcd_resize.model.probes.key_values import KeyPage, LiveKey, RejectedWrites, decode_key, encode_key
+from etcd_resize.model.probes.load import LiveData
+from etcd_resize.model.probes.member_activity import MemberActivity
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.port_probes import PortProbes
 
 BUSY_TIMEOUT_SECONDS = 10.0
 """How long to retry while the proxy function is busy. A new AWS account runs only ten functions at a time."""

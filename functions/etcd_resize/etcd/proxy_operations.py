@@ -13,11 +13,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+from etcd_resize.model.formats.operation import Operation, ResponseT
+from etcd_resize.model.formats.serialization import json_keys
+from etcd_resize.model.health.dns_check import NameLookup
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.key_values import EncodedKeyPage, RejectedWrites
-from etcd_resize.model.load import LiveData
-from etcd_resize.model.member_activity import MemberActivity
-from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
     ClusterExamination,
@@ -27,10 +26,11 @@ from etcd_resize.model.membership import (
     Member,
     User,
 )
-from etcd_resize.model.name_check import NameLookup
-from etcd_resize.model.operation import Operation, ResponseT
-from etcd_resize.model.port_probes import PortProbes
-from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.probes.key_values import EncodedKeyPage, RejectedWrites
+from etcd_resize.model.probes.load import LiveData
+from etcd_resize.model.probes.member_activity import MemberActivity
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.port_probes import PortProbes
 
 REQUEST_TIMEOUT_SECONDS, DEFRAGMENT_TIMEOUT_SECONDS, SNAPSHOT_TIMEOUT_SECONDS = 40.0, 330.0, 660.0
 

@@ -17,8 +17,8 @@ from urllib.parse import urlsplit
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance.reachability import FAKE_INTERNET_VARIABLE, retry_read
+from etcd_resize.model.formats.versions import parse_version
 from etcd_resize.model.specs import ArchiveChecksums
-from etcd_resize.model.versions import parse_version
 
 REQUEST_TIMEOUT_SECONDS = 5.0
 MAX_DOWNLOAD_BYTES = 65_536

@@ -17,8 +17,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from etcd_resize.errors import InvalidRequest, Refused
+from etcd_resize.model.formats.versions import Version, parse_minor_version, parse_version
 from etcd_resize.model.specs import EtcdSource, EtcdVersion, ReleaseArchive
-from etcd_resize.model.versions import Version, parse_minor_version, parse_version
 
 FIRST_WITH_LEARNERS: Version = (3, 4, 0)
 """The first version that supports learners. Earlier versions add a voter when a learner is requested

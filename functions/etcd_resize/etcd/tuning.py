@@ -9,7 +9,7 @@ import math
 import re
 
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
-from etcd_resize.model.versions import Version, parse_version
+from etcd_resize.model.formats.versions import Version, parse_version
 
 CATCH_UP_ENTRIES = 2300
 """The number of Raft entries that are kept for a member that was down. This covers ten seconds at 200 writes per

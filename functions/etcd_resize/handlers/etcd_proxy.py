@@ -37,9 +37,9 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent, reachability
 from etcd_resize.instance.agent import AgentClient
 from etcd_resize.maintenance import patroni_keys
-from etcd_resize.model import snapshot_names
+from etcd_resize.model.formats.operation import Route, index_routes
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     ClusterView,
     Credentials,
@@ -50,10 +50,10 @@ from etcd_resize.model.membership import (
     VoterCheck,
     format_hex_id,
 )
-from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.port_probes import PortProbes
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.port_probes import PortProbes
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.links import SILENCE_SECONDS, mark_silent_peers

@@ -30,11 +30,11 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Missing, Problem, Refused, Retryable
 from etcd_resize.etcd import published, releases
 from etcd_resize.maintenance.deadline import BackgroundRead, Deadline, TopicReader, limit_reads, read_topic
+from etcd_resize.maintenance.dns_check import NameCheck
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.maintenance.job_log import log_job_run
-from etcd_resize.maintenance.name_check import NameCheck
 from etcd_resize.maintenance.observation import (
     add_comparison_and_history,
     add_live_data,
@@ -46,17 +46,17 @@ from etcd_resize.maintenance.report.metrics import Metric, build_metrics, select
 from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Observations, Topic
 from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute_max_snapshot_age
-from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.model.jobs import Job
-from etcd_resize.model.kms_keys import describe_bypassed_key, describe_unusable_key
-from etcd_resize.model.maintenance_operations import ReadHealthReport
+from etcd_resize.model.aws.kms_keys import describe_bypassed_key, describe_unusable_key
+from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS
+from etcd_resize.model.certificates.client_registry import ClientRegistry
+from etcd_resize.model.formats.serialization import from_dict
+from etcd_resize.model.formats.text import format_command, protect_operand
+from etcd_resize.model.health.report import HEALTHY
+from etcd_resize.model.maintenance.jobs import Job
+from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
 from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.plan import Wait
-from etcd_resize.model.report import HEALTHY
-from etcd_resize.model.serialization import from_dict
-from etcd_resize.model.snapshots import SnapshotCheckResult
-from etcd_resize.model.stack_description import STALE_STATUS_SECONDS
-from etcd_resize.model.text import format_command, protect_operand
+from etcd_resize.model.recovery.snapshots import SnapshotCheckResult
 
 RELEASE_LOOKUP_TIMEOUT_SECONDS = 3.0
 """How long one check may look for newer releases of etcd. The next check continues the search."""

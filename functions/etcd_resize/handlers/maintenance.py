@@ -24,14 +24,14 @@ from etcd_resize.maintenance import adoption, authentication, member_logs, offsi
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, compact_and_defragment, defragment_all
 from etcd_resize.maintenance.job_log import log_job_error, log_job_run
-from etcd_resize.model import maintenance_operations as operations
-from etcd_resize.model.jobs import Job
+from etcd_resize.model.formats.operation import Route, index_routes
+from etcd_resize.model.formats.serialization import from_dict, to_dict
+from etcd_resize.model.maintenance import maintenance_operations as operations
+from etcd_resize.model.maintenance.jobs import Job
 from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, TakeSnapshot
-from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.planning import housekeeping
 from etcd_resize.planning.health.comparison import check_is_snapshot_source
+from etcd_resize.planning.maintenance import housekeeping
 from etcd_resize.planning.recovery.sources import check_is_current_cluster
 
 logger = logging.getLogger(__name__)

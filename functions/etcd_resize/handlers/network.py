@@ -31,7 +31,7 @@ from etcd_resize.aws.vpc import NetworkInterfaces, S3Endpoints
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import normalize_event
 from etcd_resize.compatibility import dns_records
-from etcd_resize.engine.dns_deletion import delete_member_records
+from etcd_resize.engine.dns.removal import delete_member_records
 from etcd_resize.errors import (
     DENIAL_REMEDY,
     REPORT_BUG_REMEDY,
@@ -42,21 +42,21 @@ from etcd_resize.errors import (
     Unavailable,
     describe_bug,
 )
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.records import State
-from etcd_resize.model.stack_description import StackDescription
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.planning import vpc
 from etcd_resize.planning.changes import is_recovery_pending
-from etcd_resize.planning.check_memory import EARLIER_STACK_MB
-from etcd_resize.planning.dns import (
+from etcd_resize.planning.maintenance.check_memory import EARLIER_STACK_MB
+from etcd_resize.planning.network import vpc
+from etcd_resize.planning.network.dns import (
     NEGATIVE_TTL_SECONDS,
     build_dns_records,
     list_names_of_possible_voters,
     list_released_names,
     select_names_to_delete,
 )
-from etcd_resize.planning.vpc import EndpointStep, plan_acquire_s3_endpoint, plan_release_s3_endpoint
+from etcd_resize.planning.network.vpc import EndpointStep, plan_acquire_s3_endpoint, plan_release_s3_endpoint
 
 KEEP_ACTIVE_EVENT = {"awake": True}
 """The event that a schedule sends every day, so that Lambda keeps the function active. If the stack has its own hosted

@@ -33,17 +33,21 @@ from etcd_resize.etcd import bolt, releases, snapshot_file
 from etcd_resize.instance import userdata
 from etcd_resize.instance.on_instance.install_etcd import unpack
 from etcd_resize.maintenance.job_log import log_job_run
-from etcd_resize.model.jobs import Job
-from etcd_resize.model.maintenance_operations import CheckSnapshot, PrefixUsageReport, ReportPrefixUsage
-from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
-from etcd_resize.planning import check_memory
-from etcd_resize.planning.housekeeping import describe_snapshot_mismatch, find_revision_regression
-from etcd_resize.planning.users import (
+from etcd_resize.model.maintenance.jobs import Job
+from etcd_resize.model.maintenance.maintenance_operations import (
+    CheckSnapshot,
+    PrefixUsageReport,
+    ReportPrefixUsage,
+)
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
+from etcd_resize.planning.access.users import (
     PrefixUsage,
     build_usage_rows,
     compute_usage_by_prefix,
     select_snapshots_to_measure_growth,
 )
+from etcd_resize.planning.maintenance import check_memory
+from etcd_resize.planning.maintenance.housekeeping import describe_snapshot_mismatch, find_revision_regression
 
 RESERVE_BYTES = 200 * 10**6
 """The disk space for etcd's programs."""

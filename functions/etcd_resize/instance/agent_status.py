@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
+from etcd_resize.model.certificates.pem import extract_blocks, normalize_blocks
 from etcd_resize.model.instance_status import (
     FAILED,
     INSTALLING,
@@ -20,8 +21,7 @@ from etcd_resize.model.instance_status import (
     StagingResult,
     UploadResult,
 )
-from etcd_resize.model.load import CpuSample
-from etcd_resize.model.pem import extract_blocks, normalize_blocks
+from etcd_resize.model.probes.load import CpuSample
 
 MAX_QUOTED_RESPONSE_LENGTH = 200
 """How many characters of a response that is not understood are kept for error messages."""

@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from etcd_resize.instance import base_user_data
 from etcd_resize.instance.on_instance import list_agent_programs, read_program
 from etcd_resize.model.etcd_options import STACK_MANAGED_VARIABLES
-from etcd_resize.model.log_keys import LOG_FOLDER
+from etcd_resize.model.maintenance.log_keys import LOG_FOLDER
 from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, INSTANCE_CONFIG_DIR, KEY_FILE, MemberSpec
 
 CONFLICTING_VARIABLES = (

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
 from etcd_resize.instance.on_instance import fetch
-from etcd_resize.model.name_check import NameLookup
+from etcd_resize.model.health.dns_check import NameLookup
 
 REACHABILITY_TIMEOUT_SECONDS = 3.0
 """How long the test connection to a download URL may take."""

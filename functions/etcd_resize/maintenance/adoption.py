@@ -17,14 +17,19 @@ from etcd_resize.errors import Problem, Refused
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.renewal import build_member_identity
-from etcd_resize.model.adoption import CLIENT_WINDOW_SECONDS, AdoptionSurvey, OldMember
 from etcd_resize.model.instance_status import READY
-from etcd_resize.model.maintenance_operations import AppliedSteps
-from etcd_resize.model.member_activity import MemberActivity
+from etcd_resize.model.maintenance.adoption import CLIENT_WINDOW_SECONDS, AdoptionSurvey, OldMember
+from etcd_resize.model.maintenance.maintenance_operations import AppliedSteps
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, MoveLeader, Plan, RemoveMember
-from etcd_resize.planning import adoption
-from etcd_resize.planning.advertised_urls import select_remote_urls
+from etcd_resize.model.probes.member_activity import MemberActivity
+from etcd_resize.planning.adoption.old_members import (
+    compute_client_traffic,
+    find_removal_blocker,
+    list_old_members,
+    plan_next_removal,
+)
+from etcd_resize.planning.network.advertised_urls import select_remote_urls
 from etcd_resize.planning.rules import Progress
 
 HEALTH_CHECK_SECONDS = 2.0
@@ -49,7 +54,10 @@ def survey_old_members(context: MaintenanceContext) -> AdoptionSurvey:
     """Examine the cluster and the clients of its old members."""
     stack, gateway = context.stack, _connect_to_own_members(context.stack)
     view, state = gateway.view(), stack.state
-    old_members, blocker = adoption.list_old_members(view, state), adoption.find_removal_blocker(view, state)
+    old_members, blocker = (
+        list_old_members(view, state),
+        find_removal_blocker(view, state),
+    )
     own_voters = [voter for voter in view.voters if voter not in old_members]
     history = next(iter(_read_activity(gateway, own_voters).values()), MemberActivity("", {}))
     compactions = {
@@ -79,7 +87,7 @@ def _examine_old_members(
     return tuple(
         OldMember(
             member,
-            adoption.compute_client_traffic(*(reading.get(format_hex_id(member.id)) for reading in readings)),
+            compute_client_traffic(*(reading.get(format_hex_id(member.id)) for reading in readings)),
             is_managed=statuses[identities[member.id]].state == READY,
         )
         for member in members
@@ -110,9 +118,7 @@ def remove_next_old_member(context: MaintenanceContext, confirmed_ids: Sequence[
         # The state is read for each plan, because a stack update can begin at any time.
         return gate.review(
             view,
-            lambda current: adoption.plan_next_removal(
-                current, stack.state, confirmed_ids, stabilization, progress
-            ),
+            lambda current: plan_next_removal(current, stack.state, confirmed_ids, stabilization, progress),
         )
 
     handlers: dict[type, StepHandler] = {MoveLeader: apply_step, RemoveMember: apply_step}

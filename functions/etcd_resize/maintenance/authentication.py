@@ -8,11 +8,11 @@ from contextlib import suppress
 from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance.context import MaintenanceContext
-from etcd_resize.model import maintenance_operations as operations
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.model.maintenance import maintenance_operations as operations
 from etcd_resize.model.membership import User
-from etcd_resize.model.text import format_name
-from etcd_resize.planning import clients, users
-from etcd_resize.planning.users import CERTIFICATE_USER, RESCUE_USER
+from etcd_resize.planning.access import clients, users
+from etcd_resize.planning.access.users import CERTIFICATE_USER, RESCUE_USER
 
 LOGIN_GRACE_SECONDS = 10.0
 """Patroni's clients log in within this time after authentication is enabled. No user is changed during that time,

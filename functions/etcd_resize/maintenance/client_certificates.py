@@ -22,15 +22,19 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import EtcdResizeError, OutOfTime, Refused
 from etcd_resize.maintenance import renewal
-from etcd_resize.model import certificate_operations as operations
-from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
+from etcd_resize.model.certificates import certificate_operations as operations
+from etcd_resize.model.certificates.client_registry import (
+    SHARED_CLIENT_NAME,
+    ClientRegistry,
+    IssuedCertificate,
+)
+from etcd_resize.model.formats.operation import Route, index_routes
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.membership import ClusterView, format_hex_id
-from etcd_resize.model.operation import Route, index_routes
 from etcd_resize.model.plan import MoveLeader, Plan, RenewMemberCertificate, RestartMember
-from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.planning import clients as decisions
-from etcd_resize.planning import users
-from etcd_resize.planning.housekeeping import MemberTrust
+from etcd_resize.planning.access import clients as decisions
+from etcd_resize.planning.access import users
+from etcd_resize.planning.maintenance.housekeeping import MemberTrust
 from etcd_resize.planning.rules import Progress
 
 logger = logging.getLogger(__name__)

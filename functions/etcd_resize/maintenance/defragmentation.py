@@ -1,4 +1,4 @@
-"""Defragment the members one at a time, as ``planning.housekeeping`` decides."""
+"""Defragment the members one at a time, as ``planning.maintenance.housekeeping`` decides."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from etcd_resize.errors import OutOfTime
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.model.instance_status import DATABASE_FILE, InstanceStatus
-from etcd_resize.model.maintenance_operations import UpkeepResponse
+from etcd_resize.model.maintenance.maintenance_operations import UpkeepResponse
 from etcd_resize.model.membership import ClusterView, Identity, Member
 from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan, Wait
-from etcd_resize.planning import housekeeping
 from etcd_resize.planning.changes import is_change_running, is_recovery_pending
+from etcd_resize.planning.maintenance import housekeeping
 from etcd_resize.planning.rules import Progress
 
 CONTINUE_REMEDY = "run etcd-resize defragment, which continues with the remaining members"

@@ -1,7 +1,7 @@
 """Observe the cluster's DNS names as a new client sees them, for the health report.
 
 Resolvers cache a miss for minutes, so a name is looked up only if Route 53 lists its records, and has had the time to
-serve them. The history remembers when each name has appeared. ``planning.health.names`` makes the decisions.
+serve them. The history remembers when each name has appeared. ``planning.health.dns_check`` makes the decisions.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Refused, Unavailable, describe_bug
 from etcd_resize.maintenance.deadline import BackgroundRead, Deadline
 from etcd_resize.maintenance.report.results import Observations, Topic
-from etcd_resize.model.name_check import NameHistory
-from etcd_resize.planning.health import names
+from etcd_resize.model.health.dns_check import NameHistory
+from etcd_resize.planning.health import dns_check
 
 logger = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ class NameCheck:
         """Start the check, unless the stack has no names. ``description`` reads the stack from CloudFormation."""
         self._stack, self._state, self._clock = stack, observed.state, stack.services.clock
         self._deadline = deadline
-        self._evidence: names.NameEvidence | None = None
+        self._evidence: dns_check.NameEvidence | None = None
         """The evidence so far. The background task replaces it after each step."""
         self._previous, self._failure, self._task = NameHistory(), "", None
         if not observed.state.dns_names:
@@ -46,11 +46,11 @@ class NameCheck:
             lambda: self._observe(description.merge_into(observed, deadline))
         )
 
-    def _select_names(self, observed: Observations) -> names.NameEvidence | None:
+    def _select_names(self, observed: Observations) -> dns_check.NameEvidence | None:
         """Return the names to check with their history, or None if the stack may be changing them."""
         domain, tls = self._stack.settings.domain, self._stack.settings.tls_settings is not None
         endpoints = derive_client_endpoints(self._state, domain, tls=tls)
-        evidence = names.select_names_to_check(
+        evidence = dns_check.select_names_to_check(
             self._state, observed.deployed, domain, endpoints, observed.now
         )
         return replace(evidence, history=self._previous) if evidence and evidence.endpoint_names else evidence
@@ -64,17 +64,19 @@ class NameCheck:
             if evidence.offers_addresses and not evidence.is_applicable:
                 return  # No client was ever given these names.
             evidence = self._evidence = self._add_records(evidence)
-            served = names.select_names_to_look_up(evidence, self._clock.time())
+            served = dns_check.select_names_to_look_up(evidence, self._clock.time())
             # Lambda resumes an abandoned task in a later invocation, when its list of records is outdated.
             if served and self._deadline.remaining_seconds:
-                self._evidence = names.add_lookups(evidence, self._stack.services.proxy.resolve_names(served))
+                self._evidence = dns_check.add_lookups(
+                    evidence, self._stack.services.proxy.resolve_names(served)
+                )
         except EtcdResizeError as error:
             self._failure = error.problem.text
         except Exception as bug:  # The health report must not depend on this check.
             logger.exception("the check of the names has failed")
             self._failure = f"the check has a bug: {describe_bug(bug)}"
 
-    def _add_records(self, evidence: names.NameEvidence) -> names.NameEvidence:
+    def _add_records(self, evidence: dns_check.NameEvidence) -> dns_check.NameEvidence:
         zone = self._stack.services.open_hosted_zone(self._state.dns_names[0].zone)
         try:
             records = zone.list_records(evidence.domain)
@@ -82,7 +84,7 @@ class NameCheck:
             if get_error_code(error) != ZONE_NOT_FOUND_CODE:
                 raise
             records, evidence = [], replace(evidence, is_zone_deleted=True)
-        return names.add_records(evidence, self._state, records, self._clock.time())
+        return dns_check.add_records(evidence, self._state, records, self._clock.time())
 
     def finish(self, observed: Observations) -> Observations:
         """Wait for the check, store its history, and return a copy of the observations with its evidence.
@@ -122,8 +124,10 @@ def record_published_names(stack: ManagedStack, served_names: Collection[str], *
         previous.with_resolved_domain(domain) if has_resolved else previous,
         listed={name: entry for name, entry in previous.listed.items() if name in served_names},
     )
-    addresses = names.list_expected_addresses(state, domain)
-    _store_history(stack, previous, names.update_listed_names(history, zone, addresses, now, served_names))
+    addresses = dns_check.list_expected_addresses(state, domain)
+    _store_history(
+        stack, previous, dns_check.update_listed_names(history, zone, addresses, now, served_names)
+    )
 
 
 def _store_history(stack: ManagedStack, previous: NameHistory, history: NameHistory) -> None:

@@ -13,7 +13,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import State
-from etcd_resize.planning import dns
+from etcd_resize.planning.network import dns
 
 logger = logging.getLogger(__name__)
 

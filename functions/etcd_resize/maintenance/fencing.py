@@ -9,7 +9,7 @@ import logging
 
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
-from etcd_resize.model.instances import TERMINATED
+from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.records import State
 from etcd_resize.planning.recovery.fencing import list_instances_to_fence
 

@@ -17,9 +17,9 @@ from etcd_resize.gate import Gate, LockHeld
 from etcd_resize.maintenance.report.document import build_document
 from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Topic
 from etcd_resize.maintenance.report.warnings import describe_scheduled_stop
+from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.disruptions import find_disruption
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.replacement.healing import (

@@ -16,7 +16,7 @@ from etcd_resize.errors import (
     Refused,
     describe_bug,
 )
-from etcd_resize.model.jobs import Job, JobEvent, format_job_event
+from etcd_resize.model.maintenance.jobs import Job, JobEvent, format_job_event
 
 logger = logging.getLogger(__name__)
 

@@ -15,11 +15,11 @@ from concurrent import futures
 from etcd_resize.certificates import issuing
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable, Unreached
-from etcd_resize.model import log_keys
 from etcd_resize.model.instance_status import UNREACHABLE
-from etcd_resize.model.maintenance_operations import LogUpload, LogUploads, UploadMemberLogs
+from etcd_resize.model.maintenance import log_keys
+from etcd_resize.model.maintenance.maintenance_operations import LogUpload, LogUploads, UploadMemberLogs
 from etcd_resize.model.membership import ClusterView, Credentials, DesiredMember
-from etcd_resize.planning.member_logs import select_members_whose_log_to_save
+from etcd_resize.planning.maintenance.member_logs import select_members_whose_log_to_save
 
 SAVED_LOG_HOURS = 7 * 24
 """How far back a saved log reaches. The agent also limits its size."""

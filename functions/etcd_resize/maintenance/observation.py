@@ -24,8 +24,8 @@ from etcd_resize.errors import (
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.tuning import estimate_page_cache_bytes
 from etcd_resize.maintenance.report.results import DAY_SECONDS, Observations, Topic
-from etcd_resize.model.certificate_fields import parse_certificate_expiry
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.certificates.certificate_fields import parse_certificate_expiry
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.membership import ClusterView, format_hex_id
 from etcd_resize.planning.health.comparison import ComparisonInput
 from etcd_resize.planning.health.links import (
@@ -35,7 +35,7 @@ from etcd_resize.planning.health.links import (
     map_metrics_to_hosts,
 )
 from etcd_resize.planning.health.trends import select_recent_restarts, update_history
-from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
 
 logger = logging.getLogger(__name__)
 

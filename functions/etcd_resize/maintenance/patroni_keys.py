@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Protocol
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.model.key_values import decode_key, encode_key
+from etcd_resize.model.probes.key_values import decode_key, encode_key
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.prefix_restore import compute_range_end, find_patroni_prefixes

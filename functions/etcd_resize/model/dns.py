@@ -1,4 +1,4 @@
-"""Define the DNS records of the members as values. This module does no I/O."""
+"""Define the DNS records of the members as values."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.model.parsers import (
+from etcd_resize.model.formats.parsers import (
     Parser,
     make_choice_parser,
     make_integer_parser,

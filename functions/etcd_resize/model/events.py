@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 
 RESPONSE_URL_SECONDS = 7200.0
 """How long a response URL is valid. Lambda discards an event after half of that time."""

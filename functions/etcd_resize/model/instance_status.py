@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.model.load import CpuSample
-from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.formats.serialization import json_keys
+from etcd_resize.model.probes.load import CpuSample
 
 UNREACHABLE, INSTALLING, READY, FAILED = "silent", "installing", "ready", "failed"
 UNKNOWN = "unknown"

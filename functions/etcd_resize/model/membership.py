@@ -12,11 +12,11 @@ from typing import Any, Self
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind, Retryable
-from etcd_resize.model.member_metrics import MemberMetrics
-from etcd_resize.model.peer_links import PeerLinks
-from etcd_resize.model.serialization import TextValue, json_keys
-from etcd_resize.model.text import format_name
-from etcd_resize.model.versions import parse_version
+from etcd_resize.model.formats.serialization import TextValue, json_keys
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.model.formats.versions import parse_version
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.peer_links import PeerLinks
 
 PEER_PORT = 2380
 CLIENT_PORT = 2379

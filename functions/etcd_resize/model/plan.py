@@ -1,4 +1,4 @@
-"""Define the steps of a plan as values that can be printed, compared and logged. This module does no I/O."""
+"""Define the steps of a plan as values that can be printed, compared and logged."""
 
 from __future__ import annotations
 

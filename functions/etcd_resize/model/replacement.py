@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.formats.serialization import json_keys
 
 MEMBER_NUMBERS = range(1, 8)
 """The numbers that the members of a stack can have."""

@@ -14,9 +14,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Overtaken
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.events import RESPONSE_URL_SECONDS, Delivery, EventVerdict, HistoryEntry
 from etcd_resize.model.records import LockRecord
-from etcd_resize.model.stack_status import StackStatus
 
 MAX_SIGNING_LEAD_SECONDS, MAX_SIGNING_DELAY_SECONDS = 5.0, 30.0
 """How long before and after the start of a turn its event may be signed."""

@@ -1,4 +1,4 @@
-"""Decide whether a change of the cluster is running. This module does no I/O.
+"""Decide whether a change of the cluster is running.
 
 The flag ``settled`` of the stored state cannot tell that by itself. It says that the members are those of the last
 reconciliation, so it stays false after a recovery, an incomplete rollback or a crash, until the next update.
@@ -6,8 +6,8 @@ reconciliation, so it stays false after a recovery, an incomplete rollback or a 
 
 from __future__ import annotations
 
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.records import State
-from etcd_resize.model.stack_status import StackStatus
 
 CLUSTER_EVENT_TIMEOUT_SECONDS = 3600.0
 """How long CloudFormation waits for an event of ``Cluster``, which may be changing the members during that time."""

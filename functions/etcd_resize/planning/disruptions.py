@@ -1,4 +1,4 @@
-"""Describe whom a step disrupts, and decide what the gate requires of that step. This module does no I/O."""
+"""Describe whom a step disrupts, and decide what the gate requires of that step."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Decide whether a new member could join with the stack's settings, although none is being launched.
 
 Most settings apply only to new members, so a wrong value would otherwise go unnoticed until a member has to be
-replaced. This module does no I/O.
+replaced.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import Options, format_etcd_options
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.formats.versions import parse_version
 from etcd_resize.model.records import ManagedMember
-from etcd_resize.model.text import format_command
-from etcd_resize.model.versions import parse_version
 from etcd_resize.planning.rules import compute_min_volume_gib, find_quota_error
 
 VERSION_PARAMETERS = ("EtcdRelease", "EtcdImage", "EtcdVersion")

@@ -1,4 +1,4 @@
-"""Plan how members join and leave until the cluster has the desired members. This module does no I/O."""
+"""Plan how members join and leave until the cluster has the desired members."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from etcd_resize.model.plan import (
     WithdrawAddresses,
 )
 from etcd_resize.planning import v2_api
-from etcd_resize.planning.departure import plan_departure
+from etcd_resize.planning.deletion.departure import plan_departure
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.causes import (
     CHECK_OPTIONS_REMEDY,

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
-from etcd_resize.model.instances import ImageDescription
+from etcd_resize.model.aws.instances import ImageDescription
+from etcd_resize.model.formats.text import format_hash_comparison_command
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
     NOSPACE_ALARM,
@@ -35,8 +36,6 @@ from etcd_resize.model.plan import (
     Wait,
     format_replacement_remedy,
 )
-from etcd_resize.model.text import format_hash_comparison_command
-from etcd_resize.planning.advertised_urls import plan_refusal_if_unreachable_urls
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Assessment,
@@ -48,6 +47,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize.planning.health.links import NETWORK_REMEDY
 from etcd_resize.planning.health.slowness import assess_slowness
+from etcd_resize.planning.network.advertised_urls import plan_refusal_if_unreachable_urls
 from etcd_resize.planning.safety import (
     Risk,
     Verdict,

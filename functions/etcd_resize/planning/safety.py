@@ -1,4 +1,4 @@
-"""Decide whether a member may be stopped, removed, promoted or given the leadership. This module does no I/O.
+"""Decide whether a member may be stopped, removed, promoted or given the leadership.
 
 There is one rule: afterwards, voters that are seen to serve must be a majority, and one of them must reach the others.
 A voter that the functions cannot see never counts toward that majority, but the quorum may depend on it.

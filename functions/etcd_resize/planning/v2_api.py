@@ -13,7 +13,7 @@ import re
 from collections.abc import Sequence
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.versions import Version, parse_version
+from etcd_resize.model.formats.versions import Version, parse_version
 
 REMOVED_IN_VERSION: Version = (3, 6, 0)
 SKIP_CHECK_SETTING = "ETCD_V2_DEPRECATION=write-only-skip-check"

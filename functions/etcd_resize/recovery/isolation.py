@@ -15,12 +15,12 @@ from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable, Unreached
 from etcd_resize.gate import Gate
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.divergence import Divergence, IsolationRequest
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.formats.serialization import from_dict
+from etcd_resize.model.health.divergence import Divergence, IsolationRequest
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.records import State
-from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.comparison import SPLIT_HELP

@@ -14,7 +14,7 @@ from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
 from etcd_resize.certificates import revocation
 from etcd_resize.engine.control_loop import ControlLoop
-from etcd_resize.engine.failed_calls import is_failed_call, retry_failed_calls
+from etcd_resize.engine.recovery.failed_calls import is_failed_call, retry_failed_calls
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import GaveUp, Refused, Retryable, Unavailable, Unreached, UnusableSource
 from etcd_resize.etcd.proxy_client import Gateway
@@ -25,13 +25,13 @@ from etcd_resize.instance.agent import (
     build_stage_command,
     build_stop_command,
 )
+from etcd_resize.model.aws.stack_description import build_cluster_token
 from etcd_resize.model.instance_status import STAGING_RUNNING, InstanceStatus, StagingResult, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember
-from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.plan import Plan, Wait
 from etcd_resize.model.records import State
+from etcd_resize.model.recovery.patroni import PatroniCluster
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.model.stack_description import build_cluster_token
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
 from etcd_resize.planning.recovery.plans import ETCD_STOP_TIMEOUT_SECONDS

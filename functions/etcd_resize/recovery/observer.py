@@ -20,11 +20,11 @@ from etcd_resize.errors import (
     Unavailable,
     Unreached,
 )
+from etcd_resize.model.aws.instances import TERMINATED
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
-from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
 from etcd_resize.model.records import BOOTSTRAPPING, State
-from etcd_resize.model.text import format_command
 from etcd_resize.planning.recovery.phases import Observation
 from etcd_resize.planning.recovery.plans import (
     SurvivingMembers,

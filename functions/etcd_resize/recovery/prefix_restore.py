@@ -32,7 +32,10 @@ from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
-from etcd_resize.model.key_values import (
+from etcd_resize.model.formats.serialization import from_dict
+from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.plan import CHECK_STATUS_REMEDY
+from etcd_resize.model.probes.key_values import (
     GuardedWrite,
     KeyPage,
     decode_key,
@@ -40,9 +43,8 @@ from etcd_resize.model.key_values import (
     group_writes,
     serialize_writes,
 )
-from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.plan import CHECK_STATUS_REMEDY
-from etcd_resize.model.prefix_restore import (
+from etcd_resize.model.records import State
+from etcd_resize.model.recovery.prefix_restore import (
     SNAPSHOT_FILE,
     Batch,
     KeyCategory,
@@ -54,8 +56,6 @@ from etcd_resize.model.prefix_restore import (
     format_proof_key,
     format_run_folder,
 )
-from etcd_resize.model.records import State
-from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.recovery import prefix_restore as decisions
 from etcd_resize.planning.recovery.patroni import is_patroni_marker_key
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source

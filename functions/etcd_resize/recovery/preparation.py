@@ -11,16 +11,16 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
-from etcd_resize.engine.failed_calls import retry_failed_calls
-from etcd_resize.engine.restore_sources import RestoreSources
+from etcd_resize.engine.recovery.failed_calls import retry_failed_calls
+from etcd_resize.engine.recovery.snapshot_validation import RestoreSources
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, UnusableSource
-from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Wait
 from etcd_resize.model.records import RecoveryRecord, State
-from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
-from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary
+from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.patroni import get_demotion_wait
 from etcd_resize.planning.recovery.phases import PreparedData, is_continuation

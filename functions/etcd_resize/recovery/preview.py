@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from etcd_resize.engine.failed_calls import is_failed_call
+from etcd_resize.engine.recovery.failed_calls import is_failed_call
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused, Retryable
 from etcd_resize.model.records import State
-from etcd_resize.model.recovery_preview import RecoveryPreview
-from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
+from etcd_resize.model.recovery.preview import RecoveryPreview
+from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.access.users import get_reserved_user_names
 from etcd_resize.planning.recovery.durations import estimate_downtime_seconds
 from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.phases import (
@@ -29,7 +30,6 @@ from etcd_resize.planning.recovery.sources import (
     find_members_with_data,
 )
 from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
-from etcd_resize.planning.users import get_reserved_user_names
 from etcd_resize.recovery.member_data import UploadFailed
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation

@@ -24,9 +24,9 @@ from typing import Any
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterProperties, Request
 from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
-from etcd_resize.engine.dns import DnsPublisher
+from etcd_resize.engine.dns.publisher import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.failed_calls import is_failed_call, is_outage
+from etcd_resize.engine.recovery.failed_calls import is_failed_call, is_outage
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.engine.stack import ManagedStack
@@ -42,14 +42,14 @@ from etcd_resize.errors import (
     Unfinished,
     UnusableSource,
 )
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.instance_status import READY, RESTORE_FAILED_PREFIX, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd, Wait
 from etcd_resize.model.records import IDLE, State
-from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
-from etcd_resize.model.serialization import from_dict
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS, is_recovery_running
 from etcd_resize.planning.health.startup import is_first_member_merely_slow
 from etcd_resize.planning.recovery import phases, staging

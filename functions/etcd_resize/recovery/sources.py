@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from etcd_resize.engine.restore_sources import (
+from etcd_resize.engine.recovery.snapshot_validation import (
     LOGIN_MISMATCH_REMEDY,
     describe_snapshot_as_source,
     replace_origin_if_unreadable,
@@ -18,14 +18,14 @@ from etcd_resize.engine.restore_sources import (
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused, Retryable, UnusableSource
 from etcd_resize.maintenance.offsite_copies import build_snapshot_copy_key
+from etcd_resize.model.formats.s3_uris import get_file_name
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.records import State
-from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
-from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.model.s3_uris import get_file_name
+from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary, RecoverySource
+from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.model.text import format_command
 from etcd_resize.planning.recovery.data_loss import (
     EXPIRED_SNAPSHOT_ADVICE,
     check_data_may_be_passed_over,

@@ -10,23 +10,23 @@ from dataclasses import replace
 
 from etcd_resize.cloudformation import response
 from etcd_resize.compatibility import takeover
-from etcd_resize.engine.ca_import import backfill_peer_name_checks
+from etcd_resize.engine.adoption.ca_import import backfill_peer_name_checks
 from etcd_resize.engine.comparison import find_divergences
-from etcd_resize.engine.departure import DepartedMemberAlarms
-from etcd_resize.engine.dns import DnsPublisher
+from etcd_resize.engine.deletion.departure import DepartedMemberAlarms
+from etcd_resize.engine.dns.publisher import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Attributes
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.maintenance.dns_check import record_published_names
 from etcd_resize.maintenance.fencing import find_terminated_abandoned_instances
 from etcd_resize.maintenance.member_logs import LogSaver
-from etcd_resize.maintenance.name_check import record_published_names
 from etcd_resize.maintenance.renewal import (
     add_dns_names_to_certificates,
     rotate_certificate_authority,
 )
-from etcd_resize.model.adoption import PEER_NAME_CHECK
+from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.specs import AGENT_VERSION

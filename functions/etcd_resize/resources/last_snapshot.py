@@ -9,9 +9,12 @@ from functools import partial
 from typing import TypeVar
 
 from etcd_resize.aws import call_with_retries
-from etcd_resize.engine.deletion import DeletionBlocked, protect_instances
+from etcd_resize.engine.deletion.protection import DeletionBlocked, protect_instances
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.restore_sources import describe_snapshot_as_source, replace_origin_if_unreadable
+from etcd_resize.engine.recovery.snapshot_validation import (
+    describe_snapshot_as_source,
+    replace_origin_if_unreadable,
+)
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.errors import Problem, Refused, Retryable
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
@@ -19,13 +22,17 @@ from etcd_resize.maintenance.observation import add_comparison_and_history, obse
 from etcd_resize.maintenance.report.document import build_document
 from etcd_resize.maintenance.report.results import Observations, Topic
 from etcd_resize.maintenance.report.verdict import build_report
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, TakeSnapshot
-from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.planning.deletion import DeletionEvidence, list_snapshot_candidates, plan_deletion
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.planning.deletion.last_snapshot import (
+    DeletionEvidence,
+    list_snapshot_candidates,
+    plan_deletion,
+)
 from etcd_resize.planning.health.assessment import Quorum, assess_cluster
 from etcd_resize.planning.health.startup import START_GRACE_SECONDS, find_pending_start
 from etcd_resize.planning.recovery.data_loss import record_failure

@@ -15,11 +15,11 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Forbidden, Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
-from etcd_resize.model.adoption import PEER_NAME_CHECK
+from etcd_resize.model.aws.stack_description import build_cluster_token
+from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MemberRecord, get_member_record_key
 from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
-from etcd_resize.model.stack_description import build_cluster_token
 
 logger = logging.getLogger(__name__)
 

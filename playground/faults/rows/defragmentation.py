@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from etcd_resize.etcd import client as gateway
 from etcd_resize.model.membership import Member
-from etcd_resize.planning.housekeeping import MIN_FREE_BYTES
+from etcd_resize.planning.maintenance.housekeeping import MIN_FREE_BYTES
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.world import FaultWorld

@@ -11,11 +11,11 @@ from functools import partial
 from typing import Any
 
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.stack_description import STALE_STATUS_SECONDS
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import StackEvent, is_description_outdated, is_stack_event
+from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS
+from etcd_resize_cli.cloud.cloudformation.events import StackEvent, is_description_outdated, is_stack_event
+from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import get_stack
 from playground.host.threads import StoppableThread
 from scripts.aws_trial.checks import CheckResult
 from scripts.aws_trial.observations import DescriptionRecord, TrialObservations

@@ -9,7 +9,7 @@ from typing import Any
 from botocore.exceptions import WaiterError
 
 from etcd_resize.aws.queries import build_change_batch, list_domain_records
-from etcd_resize.planning.dns import NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
+from etcd_resize.planning.network.dns import NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
 from scripts.aws_trial.checks import CheckResult, measure_change_durations
 from scripts.aws_trial.context import TRIAL_DIR, TrialContext
 from scripts.aws_trial.observations import CLUSTER_STACK_NAME, TrialObservations

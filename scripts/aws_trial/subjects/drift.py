@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from itertools import takewhile
 
 from etcd_resize_cli.cloud import resource_inventory
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import get_cluster_stack
 from scripts.aws_trial.account import PROGRESS_INTERVAL_SECONDS
 from scripts.aws_trial.context import TrialContext
 from scripts.aws_trial.observations import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE

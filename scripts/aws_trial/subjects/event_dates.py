@@ -11,11 +11,11 @@ from typing import Any
 from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import list_stack_history
 from etcd_resize.cloudformation.request import parse_signing_time
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.planning.admission import MAX_SIGNING_DELAY_SECONDS, MAX_SIGNING_LEAD_SECONDS, list_turns
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import get_stack
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from scripts.aws_trial.checks import CheckResult
 from scripts.aws_trial.observations import DatedEvent, TrialObservations

@@ -9,7 +9,7 @@ from typing import Any
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws.ec2 import Instances
-from etcd_resize_cli.deployment.quota import QUOTA_CODE, Demand, read_vcpu_quota_usage
+from etcd_resize_cli.deployment.checks.quota import QUOTA_CODE, Demand, read_vcpu_quota_usage
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
 from scripts.aws_trial.capacity import MIN_CONCURRENCY
 from scripts.aws_trial.checks import CheckResult

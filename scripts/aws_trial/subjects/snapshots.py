@@ -12,8 +12,8 @@ from etcd_resize.aws.multipart import SourceObject
 from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.etcd.client.maintenance import SNAPSHOT_TIMEOUT_SECONDS
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize.model.snapshot_names import format_name_prefix
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.recovery.snapshot_names import format_name_prefix
 from scripts.aws_trial.checks import CheckResult
 from scripts.aws_trial.context import TrialContext, create_proxy_client
 from scripts.aws_trial.observations import CLUSTER_STACK_NAME, Probe, TrialObservations

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bench.page import (
+from bench.figures.page import (
     COMMAND_TABLE_MARKER,
     END_MARKER,
     GROWTH_TABLE_MARKER,
@@ -18,8 +18,8 @@ from bench.page import (
     render_tables,
     replace_between_markers,
 )
-from bench.restore_profile import STEPS, CpuSample, build_profile
-from bench.results import (
+from bench.figures.restore_profile import STEPS, CpuSample, build_profile
+from bench.figures.results import (
     ETCD_RESIZE_COMMAND,
     KMS_KEY_METHOD,
     SAM_COMMAND,
@@ -29,7 +29,7 @@ from bench.results import (
     summarize_growth_measurements,
     summarize_restore_measurements,
 )
-from bench.sampling import rotate_for_round
+from bench.figures.sampling import rotate_for_round
 
 
 def build_measurements(

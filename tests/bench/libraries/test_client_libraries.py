@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.client_libraries import PAGE_FILE, TABLE_MARKER, main
-from bench.page import END_MARKER
+from bench.figures.page import END_MARKER
+from bench.libraries.client_libraries import PAGE_FILE, TABLE_MARKER, main
 from playground.host import tools
 
 
@@ -29,7 +29,15 @@ def test_invalid_option_is_refused(option: str, capsys: pytest.CaptureFixture[st
 def test_compacted_watch_ends_only_when_its_member_leaves(tmp_path: Path) -> None:
     """The first step changes nothing. Without the compaction, the Go client would resume its watch in the second."""
     options = ["--rounds=1", "--steps", "3", "replace", "--pending-seconds=1", f"--directory={tmp_path}"]
-    command = [sys.executable, "-m", "bench.client_libraries", *options, "--libraries", "go", "python-etcd3"]
+    command = [
+        sys.executable,
+        "-m",
+        "bench.libraries.client_libraries",
+        *options,
+        "--libraries",
+        "go",
+        "python-etcd3",
+    ]
     run = subprocess.run(command, cwd=tools.ROOT, capture_output=True, text=True, check=False)
     rows = [line.split(" | ") for line in run.stdout.splitlines() if line.startswith(("| Go", "| Python"))]
     lost_leases_and_ended_watches = [row[5:7] for row in rows]

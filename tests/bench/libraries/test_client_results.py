@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from bench.client_results import (
+from bench.libraries.client_results import (
     Event,
     Measurement,
     WriteStatistics,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.patroni import NO_QUORUM_CHANGE, PhaseResult, build_etcd3_settings, summarize_phase
+from bench.libraries.patroni import NO_QUORUM_CHANGE, PhaseResult, build_etcd3_settings, summarize_phase
 from playground.host import tools
 
 ROTATED_NAMES = [f"etcd-{number}.etcd.internal:2379" for number in (2, 3, 1)]
@@ -57,7 +57,7 @@ def test_primaries_stay_during_a_resize_and_are_demoted_without_a_quorum(tmp_pat
     command = [
         sys.executable,
         "-m",
-        "bench.patroni",
+        "bench.libraries.patroni",
         *options,
         "--changes",
         "1 → 3 members",

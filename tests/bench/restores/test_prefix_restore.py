@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench import prefix_restore
+from bench.restores import prefix_restore
 
 
 @pytest.mark.long

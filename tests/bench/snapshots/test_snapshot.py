@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.snapshot import main
+from bench.snapshots.snapshot import main
 
 
 @pytest.mark.long

@@ -16,8 +16,8 @@ from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import bundles, client_certificates, connection
 from tests.support.account.services import ACCESS_DENIED
 from tests.support.account.simulated_cluster import SimulatedCluster
-from tests.support.fakes.described_stack import STACK
-from tests.support.fakes.recovery_steps import create_stack
+from tests.support.fakes.builders.described_stack import STACK
+from tests.support.fakes.recovery.recovery_steps import create_stack
 
 CA = pki.create_ca("theirs", 1_795_000_000.0)
 BUNDLE_FILES = {"ca.pem": CA.certificate, "client.pem": "new certificate", "client-key.pem": "new key"}
@@ -42,7 +42,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     for name in ("client", "connect", "user"):
         monkeypatch.setattr(f"etcd_resize_cli.subcommands.{name}.get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
-    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.functions.invocations.invoke_function", invoke)
     return requests
 
 

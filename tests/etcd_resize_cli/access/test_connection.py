@@ -9,10 +9,10 @@ import pytest
 
 from etcd_resize.certificates import pki
 from etcd_resize_cli.access.connection import download_certificates_and_build_etcdctl_exports
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
-from tests.support.fakes.events import STACK_ID
-from tests.support.fakes.scripted_aws import Response, serve_scripted_aws
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
+from tests.support.fakes.builders.events import STACK_ID
+from tests.support.fakes.services.scripted_aws import Response, serve_scripted_aws
 
 NOW = 1_795_000_000.0
 OUTPUTS = {"ClientEndpoints": "https://etcd.invalid:2379", "SnapshotsBucket": "bucket"}

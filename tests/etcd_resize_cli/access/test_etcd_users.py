@@ -12,7 +12,7 @@ from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access.client_certificates import Application
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services.secrets_manager import SecretsManagerService
-from tests.support.fakes.described_stack import STACK
+from tests.support.fakes.builders.described_stack import STACK
 
 
 @pytest.fixture

@@ -18,11 +18,11 @@ from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.bundles import FolderStore, format_patroni_settings
 from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, find_certificate_of_private_key
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.diagnosis import command_history
 from etcd_resize_cli.errors import CommandError
-from tests.support.fakes.certificates import DAY_SECONDS, TlsCluster, invoke_action
-from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.stacks.certificates import DAY_SECONDS, TlsCluster, invoke_action
 
 STACK = Stack(
     "etcd",
@@ -60,7 +60,7 @@ def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
         "is_current_or_former_ca",
         lambda _, __, text: text == cluster.bucket.key_store["etcd/client/ca.pem"],
     )
-    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", invoke)
+    monkeypatch.setattr("etcd_resize_cli.cloud.functions.invocations.invoke_function", invoke)
     return cluster
 
 
@@ -220,7 +220,7 @@ def test_the_settings_have_a_user_if_authentication_is_enabled(
     user, notes = add("open")
     assert (user, "user add" in notes) == (None, False)
     with monkeypatch.context() as patch:
-        patch.setattr("tests.support.fakes.etcd.FakeGateway.asks_for_users", lambda _: True)
+        patch.setattr("tests.support.fakes.services.etcd.FakeGateway.asks_for_users", lambda _: True)
         user, notes = add("orders")
     assert (user, "etcd-resize user add orders --prefix /service/orders/" in notes) == ("orders", True)
     world.kill(1)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.adoption import AdoptionSurvey
+from etcd_resize.model.maintenance.adoption import AdoptionSurvey
 from etcd_resize_cli.adoption.preview import describe_adoption
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 
 PARAMETERS = {"ExistingTlsBucketKey": "theirs/ca", "SnapshotCopyBucket": "copies"}
 STACK = Stack("etcd", "id", "UPDATE_COMPLETE", PARAMETERS, {"SnapshotsBucket": "ours"})

@@ -16,7 +16,7 @@ from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import Terminal
-from tests.support.fakes.stack import FakeMachine, FakeStack
+from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
 
 OLD_MEMBERS = {"old-1": "10.9.0.1", "old-2": "10.9.0.2", "old-3": "10.9.0.3"}
 OWN_NAMES = ["etcd-1", "etcd-2", "etcd-3"]

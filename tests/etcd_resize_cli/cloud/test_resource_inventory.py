@@ -10,24 +10,26 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import PROVIDER_TAG, format_tags
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud import instance_power, resource_inventory
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud import resource_inventory
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.ec2 import instance_power
 from etcd_resize_cli.cloud.resource_inventory import (
     FUNCTION_TYPE,
     REPAIR_METADATA_KEY,
     Inventory,
     StackResource,
 )
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair, member_stacks, missing_resources, rollback
+from etcd_resize_cli.repair import cluster_repair
+from etcd_resize_cli.repair.stack import member_stacks, missing_resources, rollback
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import Document, build_error
 from tests.support.account.services.stacks import ResourceRecord
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
 
 STACK_ARN_FORMAT = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
 ROOT_STACK = Stack("etcd", STACK_ARN_FORMAT.format("etcd"), "UPDATE_COMPLETE", {}, {})

@@ -10,7 +10,9 @@ from typing import cast
 import pytest
 from rich.console import Console
 
-from etcd_resize_cli.cloud import denials, stack_watcher, stacks
+from etcd_resize_cli.cloud import stack_watcher
+from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.fake_account import FakeAccount

@@ -8,13 +8,13 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.health_history import HealthHistory, MemberHistory
+from etcd_resize.model.health.history import HealthHistory, MemberHistory
 from etcd_resize.model.membership import format_hex_id
 from etcd_resize_cli.deletion.manual_removal import COST_OF_REMAINING_VOTERS
 from tests.support.account.deletable_cluster import DeletableCluster
 from tests.support.account.terminal import CommandFailedError
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.stack import FakeStack
 
 FORCE = "--without-snapshot"
 

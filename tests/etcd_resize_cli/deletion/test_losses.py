@@ -7,18 +7,18 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.records import RecoveryRecord
-from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.preview import LeaseSummary
 from tests.support.account.deletable_cluster import SILENT_REPORT, STATE, SURVIVOR_REPORT, DeletableCluster
-from tests.support.fakes import events
-from tests.support.fakes.ageing import AgeingBucket, AgeingInstances, pass_days
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.recovery_steps import repair
-from tests.support.fakes.simulated_recovery import SimulatedStack
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.recovery_steps import repair
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.stacks.ageing import AgeingBucket, AgeingInstances, pass_days
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.stack import FakeStack
 
 FORCE = "--without-snapshot"
 HOURLY = "20261220T120000Z-r7-etcd-1.db"

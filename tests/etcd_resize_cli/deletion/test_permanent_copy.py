@@ -7,7 +7,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from etcd_resize.errors import Unavailable
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.deletion.permanent_copy import choose_snapshot_to_keep
 from tests.support.account.services import ACCESS_DENIED
 from tests.support.sweep.stack import SweptStack

@@ -14,11 +14,11 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Missing
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.records import LockRecord, RecoveryRecord
-from etcd_resize.planning.dns import build_dns_records
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.planning.network.dns import build_dns_records
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.deletion import manual_steps
 from tests.support.account.deletable_cluster import (

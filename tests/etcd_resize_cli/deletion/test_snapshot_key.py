@@ -8,7 +8,7 @@ from botocore.exceptions import ClientError
 from tests.support.account.deletable_cluster import DeletableCluster
 from tests.support.account.services import ACCESS_DENIED, build_error
 from tests.support.account.terminal import CommandFailedError
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 KEY = "arn:aws:kms:eu-west-1:000000000000:key/example"
 KEY_IS_DISABLED = build_error("KMS.DisabledException", f"{KEY} is disabled")

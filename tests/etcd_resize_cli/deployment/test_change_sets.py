@@ -19,13 +19,14 @@ from rich.console import Console
 
 from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, find_stack, get_stack
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack, find_stack, get_stack
 from etcd_resize_cli.command_line import CommandLine
-from etcd_resize_cli.deployment import change_sets, replacement, service_roles
+from etcd_resize_cli.deployment import change_sets, replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.risks import DISCOVERY_HELP
+from etcd_resize_cli.deployment.messages.risks import DISCOVERY_HELP
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.subcommands import restore as restore_command
@@ -38,7 +39,7 @@ from tests.support.account.services.stacks import ResourceRecord, StackRecord
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import CommandFailedError
 from tests.support.checkout.templates import TEMPLATE
-from tests.support.fakes.recovery_steps import create_stack
+from tests.support.fakes.recovery.recovery_steps import create_stack
 
 FAILED_STACK_PARAMETERS = {
     "ClusterSize": "5",

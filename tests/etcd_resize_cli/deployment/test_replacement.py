@@ -6,10 +6,10 @@ import json
 
 import pytest
 
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.records import StoredSettings
 from etcd_resize.model.replacement import ReplacementMarkers
-from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.fake_account import FakeAccount

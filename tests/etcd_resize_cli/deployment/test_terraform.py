@@ -9,10 +9,11 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize_cli.cloud.roles import ServiceRole
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import service_roles, terraform
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.iam.roles import ServiceRole
+from etcd_resize_cli.deployment import terraform
 from etcd_resize_cli.deployment.drift import Drift
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.fake_account import FakeAccount
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Missing, Problem
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.self_update import find_self_update_problem
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
@@ -19,8 +19,7 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command, needs_connec
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import find_instance_type_with_enough_memory
-from tests.support.fakes.failure_scenarios import build_scenario_report
-from tests.support.fakes.health_reports import (
+from tests.support.fakes.builders.health_reports import (
     GIB,
     UNREACHABLE,
     build_health_report,
@@ -28,7 +27,8 @@ from tests.support.fakes.health_reports import (
     build_problems,
     get_recommended_command,
 )
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.stacks.failure_scenarios import build_scenario_report
 
 
 def build_instance(number: int, state: str = "running", **overrides: Any) -> MemberInstance:

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from playground.host.tools import ROOT
-from tests.support.fakes.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.stacks.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
 
 SENTENCE_PATTERN = re.compile(r"[a-z]{2}[,:;]? [a-z]{2}")
 COMMAND_PATTERN = re.compile(r"(?:etcd-resize|etcdctl|aws) [^,:]*$| add etcd-resize | grant-role ")
@@ -48,7 +48,7 @@ def reworded(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
         if not {*file.relative_to(folder).parts} & {*PATHS_NOT_REWORDED}:
             reword_messages(file)
     environment = {**os.environ, "PYTHONPATH": str(folder)}
-    program = [sys.executable, "-m", "tests.support.fakes.failure_scenarios"]
+    program = [sys.executable, "-m", "tests.support.fakes.stacks.failure_scenarios"]
     return dict(json.loads(subprocess.check_output(program, cwd=ROOT, env=environment).splitlines()[-1]))
 
 

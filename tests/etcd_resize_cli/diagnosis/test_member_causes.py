@@ -10,20 +10,20 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model.health_history import MemberHistory
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.health.history import MemberHistory
 from etcd_resize.model.instance_status import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import Health
+from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
 from etcd_resize.planning.rules import RequestedChange, preflight_check
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support.checkout.doc_pages import read_commands_inline
-from tests.support.fakes import etcd as fake_etcd
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.failure_scenarios import MonitoredStack, slow_down_third_member
-from tests.support.fakes.situations import format_headline, parse_situation
+from tests.support.fakes.builders.situations import format_headline, parse_situation
+from tests.support.fakes.services import etcd as fake_etcd
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack, slow_down_third_member
 
 MIB, GIB = 1024**2, 1024**3
 FULL_DISK = {"disk_free_bytes": 0, "disk_total_bytes": 20 * GIB}

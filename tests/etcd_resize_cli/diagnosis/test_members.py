@@ -10,13 +10,13 @@ import pytest
 
 from etcd_resize.aws import PROVIDER_TAG, STACK_ID_TAG, format_tags
 from etcd_resize.aws.vpc import NetworkInterfaces
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.health.report import HealthReport, ReportedMember, StoredMember
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.repair import member_stacks
+from etcd_resize_cli.repair.stack import member_stacks
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import Document
 from tests.support.account.services.ec2 import InstanceRecord

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.instance_status import UNREACHABLE
-from etcd_resize.model.instances import MemberInstance
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import build_error
-from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 
 
 def test_console_is_quoted_for_a_running_instance_whose_agent_is_silent(account: FakeAccount) -> None:

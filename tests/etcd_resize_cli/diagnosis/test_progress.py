@@ -15,7 +15,7 @@ from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
 from tests.support.account.services.logs import PROVIDER_LOG_GROUP
 from tests.support.account.services.stacks import ResourceRecord
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 PLAN = "plan: 3 → 5 members (etcd-4, etcd-5): "
 

@@ -11,7 +11,7 @@ from etcd_resize.planning.rules import find_members_that_block_joins
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support.account.advice import run_status
 from tests.support.account.clusters import create_account
-from tests.support.fakes.health_reports import (
+from tests.support.fakes.builders.health_reports import (
     SLOW_READ,
     UNREACHABLE,
     build_health_report,
@@ -20,7 +20,7 @@ from tests.support.fakes.health_reports import (
     build_report,
     get_recommended_command,
 )
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
 
 READ_TIMEOUT = {"healthy": False, "problem": "no answer in time", "read_seconds": None}
 WRITE_TIMEOUT = {"healthy": False, "problem": "cannot write through it: no answer in time"}

@@ -10,14 +10,19 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.checks import load
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.situation import Situation
 from tests.support.account.clusters import create_account
-from tests.support.fakes.health_reports import SLOW_READ, build_health_report, build_member, build_problems
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.health_reports import (
+    SLOW_READ,
+    build_health_report,
+    build_member,
+    build_problems,
+)
+from tests.support.fakes.builders.situations import parse_situation
 
 MEMBERS = [build_member(number) for number in (1, 2, 3)]
 REPORT = build_health_report(*MEMBERS, state="healthy")

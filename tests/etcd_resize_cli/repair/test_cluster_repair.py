@@ -10,19 +10,30 @@ import pytest
 from botocore.exceptions import ReadTimeoutError
 
 from etcd_resize.errors import Retryable
-from etcd_resize.model.certificate_operations import RenewStackCertificates
+from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.health.assessment import assess_view
-from etcd_resize_cli.cloud.stacks import Stack, get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_connection, cluster_repair
+from etcd_resize_cli.repair import cluster_repair
+from etcd_resize_cli.repair.state import cluster_connection
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.fake_account import FakeAccount
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.health_reports import SLOW_READ, build_health_report, build_problems, build_report
-from tests.support.fakes.recovery_steps import create_stack, get_instance, observe_cluster, open_operations
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.builders.health_reports import (
+    SLOW_READ,
+    build_health_report,
+    build_problems,
+    build_report,
+)
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.recovery.recovery_steps import (
+    create_stack,
+    get_instance,
+    observe_cluster,
+    open_operations,
+)
 
 FOLLOWS_FIRST = Health(serving=False, reachable=True, leader=1)
 FOLLOWS_SECOND = Health(serving=True, reachable=True, leader=2)

@@ -12,17 +12,17 @@ from botocore.exceptions import WaiterError
 
 from etcd_resize.errors import Refused
 from etcd_resize.maintenance.fencing import stop_abandoned_instances
+from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, MemberInstance
 from etcd_resize.model.instance_status import READY, InstanceStatus
-from etcd_resize.model.instances import TERMINATED, Ec2Status, MemberInstance
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, RecoveryCheckpoint
+from etcd_resize.planning.maintenance.restarts import RestartBatch, RestartRefusal, plan_next_restart
 from etcd_resize.planning.recovery.fencing import (
     check_recovery_can_leave_running,
     list_instances_to_fence,
     prune_unstopped_instances,
 )
-from etcd_resize.planning.restarts import RestartBatch, RestartRefusal, plan_next_restart
-from etcd_resize_cli.cloud import instance_power
-from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.cloud.ec2 import instance_power
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
@@ -33,8 +33,9 @@ from etcd_resize_cli.repair.recovery import Recovery
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services.ec2 import InstanceRecord
-from tests.support.fakes.recovery_stacks import request_recovery
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.recovery.recovery_stacks import request_recovery
+from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
     create_stack,
     get_host,
@@ -47,10 +48,9 @@ from tests.support.fakes.recovery_steps import (
     restore,
     run_command,
 )
-from tests.support.fakes.simulated_recovery import (
+from tests.support.fakes.recovery.simulated_recovery import (
     SimulatedStack,
 )
-from tests.support.fakes.situations import parse_situation
 
 
 def lose_zone(world: SimulatedStack, *numbers: int) -> None:

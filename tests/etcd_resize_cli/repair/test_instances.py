@@ -8,8 +8,8 @@ import pytest
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.repair import instances
 from etcd_resize_cli.repair.instances import InstanceControl
 from tests.support.account.fake_account import FakeAccount

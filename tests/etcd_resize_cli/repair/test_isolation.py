@@ -16,23 +16,23 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model.divergence import IsolationRequest
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.health.divergence import IsolationRequest
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.snapshot_names import is_split_snapshot
+from etcd_resize.model.recovery.snapshot_names import is_split_snapshot
 from etcd_resize.recovery.isolation import handle_isolation_request
-from etcd_resize_cli.deployment.risks import describe_data_risk
+from etcd_resize_cli.deployment.messages.risks import describe_data_risk
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from tests.support.account import advice
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import CommandFailedError
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.simulated_recovery import Database, Host, SimulatedStack
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.recovery.simulated_recovery import Database, Host, SimulatedStack
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
 
 LONE_WRITE = -1.0
 """A write that only a diverged member has."""

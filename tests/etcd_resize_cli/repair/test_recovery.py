@@ -13,31 +13,31 @@ import pytest
 from rich.console import Console
 
 from etcd_resize.errors import Refused
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import JOINING
-from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview, RecoverySource
-from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
-from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.recovery.preview import LeaseSummary, RecoveryPreview, RecoverySource
+from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import cluster_repair, confirmation, progress, rollback
+from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.messages import confirmation, progress
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.revival import QUORUM_TIMEOUT_SECONDS
-from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
+from etcd_resize_cli.repair.stack import rollback
+from etcd_resize_cli.repair.state.state_repair import Repair, StateDiagnosis
 from tests.support.account.terminal import Terminal, create_terminal
-from tests.support.fakes import events
-from tests.support.fakes.certificates import find_rejecting_members, invoke_action
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.recovery_stacks import request_recovery
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.recovery_stacks import request_recovery
+from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
     create_stack,
     get_host,
@@ -51,11 +51,13 @@ from tests.support.fakes.recovery_steps import (
     restore_without_replacements,
     run_command,
 )
-from tests.support.fakes.simulated_recovery import (
+from tests.support.fakes.recovery.simulated_recovery import (
     MEMORY_FAULT_OUTPUT,
     SimulatedStack,
     build_member_stack,
 )
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.stacks.certificates import find_rejecting_members, invoke_action
 
 
 @pytest.mark.parametrize("cause", ["is_disk_full", "is_firewalled"])

@@ -11,16 +11,16 @@ from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.revival import try_regain_quorum
 from tests.support.account.terminal import Terminal, create_terminal
-from tests.support.fakes.certificates import find_rejecting_members, invoke_action
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.recovery.recovery_steps import (
     create_stack,
     get_host,
     get_instance,
     open_operations,
     run_command,
 )
-from tests.support.fakes.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.stacks.certificates import find_rejecting_members, invoke_action
 
 
 def regain_quorum(world: SimulatedStack, terminal: Terminal) -> bool:

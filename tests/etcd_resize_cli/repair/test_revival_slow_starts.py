@@ -15,7 +15,7 @@ from tests.support.account.services import Document
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.durations import GIB, Durations
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
     create_slow_stack,
     get_host,
@@ -24,7 +24,7 @@ from tests.support.fakes.recovery_steps import (
     run_command,
     run_until_waiting,
 )
-from tests.support.fakes.simulated_recovery import Host, SimulatedStack
+from tests.support.fakes.recovery.simulated_recovery import Host, SimulatedStack
 
 SLOW = Durations(start=900, database_bytes=4 * GIB, quota_bytes=8 * GIB)
 ALLOWANCE_SECONDS = 960

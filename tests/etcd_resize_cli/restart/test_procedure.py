@@ -12,13 +12,13 @@ from unittest.mock import Mock
 import pytest
 from rich.console import Console
 
-from etcd_resize.model.health_history import PlannedRestarts
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.report import HealthReport, MemberFigures
-from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.formats.serialization import from_dict
+from etcd_resize.model.health.history import PlannedRestarts
+from etcd_resize.model.health.report import HealthReport, MemberFigures
 from etcd_resize.planning.health.trends import select_recent_restarts
-from etcd_resize_cli.cloud.report_parser import parse_report
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.restart import procedure
 from tests.support.account.fake_account import FakeAccount

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import status
 from etcd_resize_cli.subcommands.catalog import CONNECT_FAILED_SCRIPT
@@ -137,7 +137,7 @@ def test_deploy_merges_the_command_line_into_the_settings_of_the_file(
         assert changer.command_line
         raise CommandError(changer.command_line.format_with_parameters({"ClusterSize": "3"}))
 
-    monkeypatch.setattr("etcd_resize_cli.deployment.release_change.find_stack", lambda *_: None)
+    monkeypatch.setattr("etcd_resize_cli.deployment.checks.release_change.find_stack", lambda *_: None)
     monkeypatch.setattr(service_roles, "choose_service_role_and_prepare_stack", refuse)
     _, _, corrected = run("deploy --config-env prod VolumeSize=40 --tag team=core")
     run(corrected.removeprefix("etcd-resize "))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli.repair.confirmation import describe_restore
+from etcd_resize_cli.repair.messages.confirmation import describe_restore
 from etcd_resize_cli.subcommands.restore import _print_undo_command
 
 

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize_cli.cloud import roles
-from etcd_resize_cli.deployment import preflight, role_stacks
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.deployment.checks import preflight
+from etcd_resize_cli.deployment.roles import role_stacks
 from tests.support.account.fake_account import FakeAccount
 
 ROLE = roles.ServiceRole("arn:role", "arn:boundary", 1, "arn:roles")

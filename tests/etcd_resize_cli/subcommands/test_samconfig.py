@@ -18,10 +18,14 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import format_tags
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.cloud import networks, roles, uploads
-from etcd_resize_cli.cloud.roles import ServiceRole
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import preflight, sam_environment, service_roles
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.iam.roles import ServiceRole
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.deployment import sam_environment
+from etcd_resize_cli.deployment.checks import preflight
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.samconfig import writer
 from playground.host.tools import ROOT
 from scripts.interface.files import list_release_archives, read_archive_files

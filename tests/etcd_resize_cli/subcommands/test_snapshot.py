@@ -9,7 +9,7 @@ import pytest
 from etcd_resize.errors import Refused
 from tests.support.account.clusters import REPORT, add_maintenance_function, create_account
 from tests.support.account.simulated_cluster import SimulatedCluster
-from tests.support.fakes.recovery_steps import create_stack
+from tests.support.fakes.recovery.recovery_steps import create_stack
 
 URI = "s3://bucket/etcd/snapshots/1.db"
 V2_REPORT = REPORT | {"members": [member | {"serves_v2": True} for member in REPORT["members"]]}

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.simulated_cluster import SimulatedCluster
-from tests.support.fakes.lambda_limit import LambdaTimeout
-from tests.support.fakes.recovery_steps import create_stack
+from tests.support.fakes.recovery.recovery_steps import create_stack
+from tests.support.fakes.services.lambda_limit import LambdaTimeout
 
 
 def replace_member_and_list_warnings(account: FakeAccount) -> list[str]:

@@ -8,13 +8,13 @@ from itertools import combinations, product
 import pytest
 from rich.console import Console
 
-from etcd_resize_cli.cloud.stacks import get_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
 from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
 from etcd_resize_cli.diagnosis.zones.survey import parse_subnet
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.zones.move import plan_move, prepare_move
 from tests.support.account.fake_account import FakeAccount
-from tests.support.fakes.zone_layouts import build_layout
+from tests.support.fakes.builders.zone_layouts import build_layout
 
 PUBLIC_C = Subnet("public-c", "c", is_public=True, route_table="public", needs_s3_endpoint=True)
 

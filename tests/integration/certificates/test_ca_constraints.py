@@ -10,7 +10,7 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.etcd.client import EtcdClient
 from playground.host.waiting import wait_until
-from tests.support.fakes.company_authorities import COMPANY_CAS
+from tests.support.fakes.builders.company_authorities import COMPANY_CAS
 from tests.support.processes.addresses import TESTS_NETWORK
 from tests.support.processes.etcd import require_etcd, try_read_view
 from tests.support.processes.tls import Issuer

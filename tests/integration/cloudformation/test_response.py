@@ -26,8 +26,8 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, SETTINGS_R
 from etcd_resize.errors import Unfinished
 from playground.faults.mailbox import HOST
 from playground.host.waiting import wait_until
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(30)]
 

@@ -31,7 +31,7 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.etcd import FakeCluster
+from tests.support.fakes.services.etcd import FakeCluster
 from tests.support.processes.etcd import (
     ETCD_VERSION_PARAMS,
     EtcdProcess,

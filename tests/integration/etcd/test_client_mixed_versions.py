@@ -21,7 +21,7 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.connection import Connection, TokenInterceptor
 from etcd_resize.model.membership import CORRUPT_ALARM, ClusterView, Identity, Member, User
 from etcd_resize.model.specs import MemberSpec
-from etcd_resize.planning import users
+from etcd_resize.planning.access import users
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import wait_until
 from tests.support.processes.etcd import EtcdProcess, build_etcd_environment, require_etcd, try_read_view

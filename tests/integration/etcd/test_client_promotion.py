@@ -16,7 +16,7 @@ from etcd_resize.etcd import client
 from etcd_resize.model.membership import Identity, User
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
-from tests.support.fakes.in_process_proxy import create_proxy_client
+from tests.support.fakes.services.in_process_proxy import create_proxy_client
 from tests.support.processes.etcd import EtcdProcess, build_etcd_environment, wait_for_healthy_cluster
 from tests.support.processes.peer_relay import RELAYED_PEER_PORT, PeerRelay
 

@@ -22,8 +22,8 @@ from etcd_resize.instance.agent import (
     build_resume_command,
 )
 from etcd_resize.model.instance_status import UploadResult
-from etcd_resize.model.patroni import PatroniHandling
-from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount
+from etcd_resize.model.recovery.patroni import PatroniHandling
+from etcd_resize.model.recovery.preview import LeaseSummary, PrefixLeaseCount
 from etcd_resize.planning.recovery.snapshot_edit import read_and_plan_snapshot_edit
 from tests.support.processes.recovery_member import RecoveryMember, serve_folder
 

@@ -21,9 +21,9 @@ from etcd_resize.etcd.tuning import (
     build_raft_log_settings,
     build_settings_for_many_clients,
 )
+from etcd_resize.model.formats.text import format_hash_comparison_command
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
-from etcd_resize.model.text import format_hash_comparison_command
 from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.checkout.doc_pages import read_command_blocks

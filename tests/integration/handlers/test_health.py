@@ -22,9 +22,9 @@ from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.model.membership import HEALTH_KEY, SPLIT_PROBLEM, User, build_peer_url, parse_host
 from etcd_resize.planning.health.trends import START_TIME_TOLERANCE_SECONDS
 from playground.host.waiting import wait_until
-from tests.support.fakes import events
+from tests.support.fakes.builders import events
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.events import STATE_PREFIX
 from tests.support.processes.etcd import EtcdProcess, UnmanagedCluster
 from tests.support.processes.process_stack import create_services_for_cluster
 

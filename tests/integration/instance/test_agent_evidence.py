@@ -18,7 +18,7 @@ from etcd_resize.instance.agent import build_join_command
 from etcd_resize.model.instance_status import READY, InstanceStatus
 from etcd_resize.planning.recovery.sources import indicates_damaged_data
 from playground.host.waiting import wait_until
-from tests.support.fakes.in_process_proxy import create_proxy_client
+from tests.support.fakes.builders.snapshots import build_snapshot
 from tests.support.fakes.instance import (
     BUCKET_URL,
     IDENTITY,
@@ -29,7 +29,7 @@ from tests.support.fakes.instance import (
     send_signed_command,
     serve_agent,
 )
-from tests.support.fakes.snapshots import build_snapshot
+from tests.support.fakes.services.in_process_proxy import create_proxy_client
 from tests.support.processes.addresses import find_free_port
 from tests.support.processes.recovery_member import RecoveryMember, serve_folder
 from tests.support.processes.tls import Issuer, convert_crl_to_der

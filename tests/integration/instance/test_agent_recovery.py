@@ -28,7 +28,7 @@ from etcd_resize.model.instance_status import STAGING_FAILED, STAGING_READY, STA
 from etcd_resize.planning.recovery.sources import may_indicate_damaged_data
 from playground.host.waiting import wait_until
 from playground.machines import machines
-from tests.support.fakes import in_process_proxy
+from tests.support.fakes.services import in_process_proxy
 from tests.support.processes.membership_changes import add_learner_with_retries, promote_with_retries
 from tests.support.processes.recovery_member import TIMEOUT_SECONDS, RecoveryMember, serve_folder
 

@@ -13,7 +13,7 @@ from etcd_resize.instance.userdata import render
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from playground.machines import rootfs
-from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES
 from tests.support.machines.user_documents import ACCEPTED_DOCUMENTS, REJECTED_DOCUMENTS, combine_documents
 
 pytestmark = [pytest.mark.long, pytest.mark.integration]

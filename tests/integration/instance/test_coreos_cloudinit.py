@@ -24,7 +24,7 @@ from etcd_resize.instance.coreos_cloudinit import FETCHED_SCRIPT_PATH, RESTORE_D
 from etcd_resize.model.instance_status import FAILED
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import containers, network, rootfs
-from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES
 from tests.support.machines import coreos, join_scenario
 from tests.support.machines.coreos_boot import (
     ETCD_UID,

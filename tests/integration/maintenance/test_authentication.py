@@ -24,9 +24,9 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.observer import has_healthy_voters
 from tests.support.checkout.doc_pages import read_command_blocks
-from tests.support.fakes import events
-from tests.support.fakes.aws import FakeInstances, FakeSecrets
-from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.builders import events
+from tests.support.fakes.services.aws import FakeInstances, FakeSecrets
+from tests.support.fakes.services.bucket import FakeBucket
 from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER, DocumentedClients
 from tests.support.processes.etcd import EtcdProcess
 from tests.support.processes.process_stack import create_services_with_fake_aws

@@ -21,7 +21,7 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.specs import MemberSpec
 from tests.support.checkout.doc_pages import read_command_blocks
-from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.processes.etcd import (
     EtcdProcess,
     UnmanagedCluster,
@@ -74,8 +74,8 @@ def test_compaction_frees_every_member_of_a_full_cluster_and_keeps_the_current_v
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # A large member would be skipped if its etcd did not report the free space directly after the compaction.
-    monkeypatch.setattr("etcd_resize.planning.housekeeping.LARGE_DATABASE_BYTES", QUOTA_BYTES)
-    monkeypatch.setattr("etcd_resize.planning.housekeeping.NEGLIGIBLE_FREE_FRACTION", 0.5)
+    monkeypatch.setattr("etcd_resize.planning.maintenance.housekeeping.LARGE_DATABASE_BYTES", QUOTA_BYTES)
+    monkeypatch.setattr("etcd_resize.planning.maintenance.housekeeping.NEGLIGIBLE_FREE_FRACTION", 0.5)
     cluster = UnmanagedCluster(each_etcd, tmp_path, {f"m{number}": addresses[number] for number in (1, 2, 3)})
     request.addfinalizer(cluster.stop)
     cluster.wait_until_healthy()

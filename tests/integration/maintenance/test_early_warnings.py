@@ -14,7 +14,7 @@ import pytest
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.client import EtcdClient, create_client
-from etcd_resize.model.load import ClientLoad
+from etcd_resize.model.probes.load import ClientLoad
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from tests.support.processes.etcd import UnmanagedCluster, require_etcd
 

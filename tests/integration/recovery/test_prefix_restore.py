@@ -24,8 +24,8 @@ from etcd_resize.model.specs import MemberSpec
 from etcd_resize.recovery import prefix_restore, snapshot_index
 from playground.host import tools
 from playground.machines import images
-from tests.support.fakes import events
-from tests.support.fakes.aws import FakeSecrets
+from tests.support.fakes.builders import events
+from tests.support.fakes.services.aws import FakeSecrets
 from tests.support.processes.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment, require_etcd
 from tests.support.processes.prefix_restore import RefusalError, RestoreRun
 from tests.support.processes.process_stack import create_services_for_cluster

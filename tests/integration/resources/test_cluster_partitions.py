@@ -24,8 +24,8 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers import provider
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
+from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning import resize, rules
 from etcd_resize.resources import cluster
 from playground.host.waiting import wait_until
@@ -34,11 +34,11 @@ from playground.load.writer import KeySequence, Writer, WriteStatistics, find_lo
 from playground.machines import network, rootfs
 from playground.machines.machines import BootConditions
 from playground.machines.process_machine import ProcessMachine
-from tests.support.fakes import events
-from tests.support.fakes.aws import FakeInstances, FakeStacks
-from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.builders import events
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.cloudformation import get_entry_address, get_entry_instance
+from tests.support.fakes.services.aws import FakeInstances, FakeStacks
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.cloudformation import get_entry_address, get_entry_instance
 from tests.support.processes.etcd import read_cluster_view, require_etcd
 from tests.support.processes.process_stack import ProcessStack, create_services_with_fake_aws
 

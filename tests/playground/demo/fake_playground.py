@@ -11,8 +11,8 @@ from etcd_resize.model.membership import Identity
 from playground.client.account import DeploymentResult
 from playground.host.journal import Journal
 from playground.machines.machines import Machine
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_address, get_entry_instance, get_entry_name
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.cloudformation import get_entry_address, get_entry_instance, get_entry_name
 from tests.support.processes.etcd import read_cluster_view
 from tests.support.processes.process_stack import ProcessStack
 

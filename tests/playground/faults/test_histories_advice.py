@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from playground.faults.histories import advice
-from tests.support.fakes.outage_scenario import Scenario
+from tests.support.fakes.recovery.outage_scenario import Scenario
 
 
 @pytest.mark.parametrize(

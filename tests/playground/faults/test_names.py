@@ -8,7 +8,7 @@ import pytest
 
 from etcd_resize.model.dns import DnsRecord, MemberNames
 from etcd_resize.model.membership import Member
-from etcd_resize.planning.dns import build_dns_records
+from etcd_resize.planning.network.dns import build_dns_records
 from playground.faults.names import NameCheck, compare_records_with_voters
 
 DOMAIN = "f1.internal"

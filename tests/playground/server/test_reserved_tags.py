@@ -9,9 +9,9 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import STACK_ID_TAG, parse_tags
-from etcd_resize.model.report import StoredMember
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.health.report import StoredMember
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.members import list_foreign_instances_at_addresses
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 

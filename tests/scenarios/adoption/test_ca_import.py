@@ -10,12 +10,12 @@ import pytest
 
 from etcd_resize.certificates import importing, pki
 from etcd_resize.errors import Refused
-from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
+from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
 from etcd_resize.model.membership import Member
-from tests.support.fakes import events
-from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.builders import events
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.processes.installers import IS_CA, issue_certificate
 
 LOCATION, OWN_CA = "theirs/authority.json", "etcd/pki/authority"

@@ -8,10 +8,10 @@ import pytest
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.plan import parse_first_step_from_log_line
-from etcd_resize.model.port_probes import PortProbes
-from tests.support.fakes import events
-from tests.support.fakes.etcd import FakeCluster, FakeGateway
-from tests.support.fakes.stack import FakeStack
+from etcd_resize.model.probes.port_probes import PortProbes
+from tests.support.fakes.builders import events
+from tests.support.fakes.services.etcd import FakeCluster, FakeGateway
+from tests.support.fakes.stacks.stack import FakeStack
 
 EXISTING_MEMBERS = {"pg1": "10.9.0.1", "pg2": "10.9.0.2", "pg3": "10.9.0.3"}
 REACHABLE_CLIENT_URL = "http://10.9.0.1:2379"

@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import User
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 EXISTING_MEMBERS = {"pg1": "10.9.0.1", "pg2": "10.9.0.2", "pg3": "10.9.0.3"}
 DEBIAN_12, DEBIAN_13 = "debian-12-arm64-20250814-2204", "debian-13-arm64-20250814-2204"

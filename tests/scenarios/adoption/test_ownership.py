@@ -9,11 +9,11 @@ import pytest
 from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.model.health.split_brain import choose_reference_probe
 from etcd_resize.model.membership import ClusterView, Member, Probe
-from etcd_resize.model.split_brain import choose_reference_probe
-from tests.support.fakes.etcd import SERVING, FakeGateway
-from tests.support.fakes.failure_scenarios import store_properties
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.etcd import SERVING, FakeGateway
+from tests.support.fakes.stacks.failure_scenarios import store_properties
+from tests.support.fakes.stacks.stack import FakeStack
 
 OLD_URL, OWN_URL = "http://10.9.0.1:2379", "http://10.0.0.2:2379"
 

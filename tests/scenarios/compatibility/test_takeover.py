@@ -11,9 +11,9 @@ import pytest
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE, VOTER_RESOURCE_TYPE
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import Identity
-from tests.support.fakes import events
-from tests.support.fakes.etcd import FakeCluster
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.services.etcd import FakeCluster
+from tests.support.fakes.stacks.stack import FakeStack
 
 LEGACY_RESPONSE = {
     "ClientURL": "http://{}:2379",

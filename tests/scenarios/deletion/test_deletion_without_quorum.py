@@ -11,17 +11,17 @@ import pytest
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import FAILED_DELETION_REMEDY, Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.membership import Health, Member
 from etcd_resize.model.records import RecoveryRecord
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.model.stack_status import StackStatus
 from etcd_resize_cli.deletion.unsaved_data import find_last_snapshot_time
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 class Outage(FakeStack):

@@ -8,8 +8,8 @@ import pytest
 
 from etcd_resize.handlers import provider
 from etcd_resize.maintenance.instance_protection import reconcile_protection_of_all_stacks
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def create_cluster_with_unprotected_instance() -> tuple[FakeStack, str]:

@@ -8,7 +8,7 @@ from cryptography import x509
 from etcd_resize.errors import InvalidRequest, Unanswered
 from etcd_resize.etcd.proxy_client import ProxyClient
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 DOMAIN = "etcd.internal"
 ENDPOINTS_BY_NAME = "https://etcd-1.etcd.internal:2379,https://etcd-2.etcd.internal:2379"

@@ -19,22 +19,22 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
-from etcd_resize.model.certificate_fields import parse_certificate_expiry
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.certificates.certificate_fields import parse_certificate_expiry
 from etcd_resize.model.dns import DnsRecord
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.name_check import NameLookup
-from etcd_resize.planning.health.names import SETTLING_SECONDS
+from etcd_resize.model.health.dns_check import NameLookup
+from etcd_resize.planning.health.dns_check import SETTLING_SECONDS
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
-from etcd_resize_cli.diagnosis.json_status import build_status_document
+from etcd_resize_cli.diagnosis.output.json_status import build_status_document
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.repair.cluster_repair import plan_cluster_repairs
 from etcd_resize_cli.repair.workflow import RepairOutcome
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import MonitoredNamedStack, disassociate_zone
-from tests.support.fakes.named_stack import DOMAIN
-from tests.support.fakes.route53 import OWN_ZONE_ID
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.services.route53 import OWN_ZONE_ID
+from tests.support.fakes.stacks.failure_scenarios import MonitoredNamedStack, disassociate_zone
+from tests.support.fakes.stacks.named_stack import DOMAIN
 
 FINE, WARNING, LOCKED_OUT = "is fine", "works, but needs attention", "works, but new clients cannot connect"
 MEMBER_NAMES = [f"etcd-{number}.{DOMAIN}" for number in (1, 2, 3)]

@@ -8,10 +8,10 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.planning.dns import build_dns_records
-from tests.support.fakes.cloudformation import get_entry_address, get_entry_instance
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.named_stack import DOMAIN, NamedStack
+from etcd_resize.planning.network.dns import build_dns_records
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.stacks.cloudformation import get_entry_address, get_entry_instance
+from tests.support.fakes.stacks.named_stack import DOMAIN, NamedStack
 
 OTHER_DOMAIN, REFUSED_DOMAIN = "other.internal", "etcd.intrenal"
 REPLACE_ALL = {f"Replace{number}": "green" for number in (1, 2, 3)}

@@ -10,11 +10,11 @@ import pytest
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_properties
 from etcd_resize.errors import InvalidRequest, Unfinished, Unreached
-from etcd_resize.planning.dns import CLIENT_CACHE_SECONDS, NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_address
-from tests.support.fakes.named_stack import DOMAIN, NamedStack
-from tests.support.fakes.recovery_stacks import request_recovery, terminate_members
+from etcd_resize.planning.network.dns import CLIENT_CACHE_SECONDS, NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.recovery_stacks import request_recovery, terminate_members
+from tests.support.fakes.stacks.cloudformation import get_entry_address
+from tests.support.fakes.stacks.named_stack import DOMAIN, NamedStack
 
 REPLACE_ALL = {f"Replace{number}": "green" for number in (1, 2, 3)}
 OUTAGE = "ServiceUnavailable"

@@ -12,9 +12,9 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.dns_retry import retry_failed_publication
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.model.dns import get_record_key
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.named_stack import DOMAIN, NamedStack
-from tests.support.fakes.recovery_stacks import request_recovery, terminate_members
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.recovery.recovery_stacks import request_recovery, terminate_members
+from tests.support.fakes.stacks.named_stack import DOMAIN, NamedStack
 
 
 @pytest.fixture

@@ -11,9 +11,9 @@ import pytest
 from etcd_resize.errors import Unreached
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.dns import DnsRecord
-from tests.support.fakes import route53
-from tests.support.fakes.named_stack import NamedStack
-from tests.support.fakes.route53 import OWN_ZONE_ID
+from tests.support.fakes.services import route53
+from tests.support.fakes.services.route53 import OWN_ZONE_ID
+from tests.support.fakes.stacks.named_stack import NamedStack
 
 PARENT, DOMAIN = "corp.internal", "etcd.corp.internal"
 UNUSED_ZONE_ADVICE = "associate that zone with the VPC, or set HostedZoneId to the ID of the private zone"

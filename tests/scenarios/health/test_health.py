@@ -22,20 +22,22 @@ from etcd_resize.maintenance.report.warnings import compute_max_snapshot_age
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from etcd_resize.model.membership import HEALTH_KEY, Health, User, format_hex_id
 from etcd_resize.model.specs import AGENT_VERSION
-from etcd_resize_cli.cloud import invocations, monitoring, resource_inventory, stacks
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import costs
+from etcd_resize_cli.cloud import monitoring, resource_inventory
+from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions import invocations
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment.messages import costs
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.subcommands import status as status_command
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.etcd import SERVING
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import MonitoredStack, format_problems
-from tests.support.fakes.situations import format_headline, parse_situation
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.builders.situations import format_headline, parse_situation
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.services.etcd import SERVING
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack, format_problems
+from tests.support.fakes.stacks.stack import FakeStack
 
 QUOTA_BYTES = int(ETCD_DEFAULTS["QuotaBackendBytes"])
 

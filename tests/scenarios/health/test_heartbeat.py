@@ -9,8 +9,8 @@ import pytest
 
 from etcd_resize.handlers import health
 from scripts.interface import files
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def read_logged_samples(capsys: pytest.CaptureFixture[str]) -> list[tuple[str, float]]:

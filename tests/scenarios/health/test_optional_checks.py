@@ -18,11 +18,11 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.load import CpuSample, LiveData
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import MonitoredStack
+from etcd_resize.model.probes.load import CpuSample, LiveData
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 
 REASON = "AWS gave no answer"
 REQUIRED_CALLS = {"read_state", "read_settings", "read_pki_object"}

@@ -18,9 +18,9 @@ from etcd_resize.model.dns import MemberNames
 from etcd_resize.planning.health.comparison import ComparisonInput, compare_members
 from playground.host.tools import ROOT
 from tests.support.checkout.templates import load_template
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.recovery_steps import create_stack
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.recovery.recovery_steps import create_stack
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 
 HEALTH_FUNCTION = load_template(ROOT / "watch.yaml")["Resources"]["ClusterHealth"]["Properties"]
 KEY = "arn:aws:kms:us-east-1:000000000000:key/first"

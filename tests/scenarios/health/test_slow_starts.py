@@ -20,8 +20,8 @@ from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.durations import GIB, PROFILES, Durations
-from tests.support.fakes.recovery_stacks import request_recovery
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.recovery.recovery_stacks import request_recovery
+from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
     create_slow_stack,
     get_host,
@@ -31,7 +31,7 @@ from tests.support.fakes.recovery_steps import (
     run_command,
     run_until_waiting,
 )
-from tests.support.fakes.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
 
 SLOW = replace(PROFILES["2GiB-tight"].select_steps(), start=400, quota_bytes=4 * GIB)
 """The allowance for its 1.9 GiB is 455 seconds."""

@@ -16,13 +16,13 @@ from etcd_resize.gate import LEASE_SECONDS, STEP_VISIBLE_SECONDS, Gate, LockHeld
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.healing import heal_dead_member
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.membership import ClusterView, format_hex_id
 from etcd_resize.model.plan import Defragment, Drain, MoveLeader, Plan, RemoveMember, Wait
 from etcd_resize.model.restart_lock import RestartLock
-from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning.disruptions import Disruption, find_disruption
-from tests.support.fakes.events import STATE_PREFIX, build_cluster_properties, build_event
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STATE_PREFIX, build_cluster_properties, build_event
+from tests.support.fakes.stacks.stack import FakeStack
 
 DAY_SECONDS = 86400.0
 

@@ -16,11 +16,11 @@ from etcd_resize.etcd.client.rpc_errors import call_and_translate_errors
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Member, User
-from etcd_resize.planning import housekeeping
+from etcd_resize.planning.maintenance import housekeeping
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.etcd import SERVING
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.etcd import SERVING
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 class MaintainedCluster:

@@ -12,14 +12,14 @@ from etcd_resize.maintenance.instance_protection import reconcile_protection_of_
 from etcd_resize.model.records import JOINING
 from etcd_resize.planning.changes import CLUSTER_EVENT_TIMEOUT_SECONDS
 from etcd_resize_cli.repair.lost_members import LostMembers
-from tests.support.fakes.crashes import Killed
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.recovery.recovery_steps import (
     create_stack,
     get_instance,
     interrupt_restore,
     restore_without_replacements,
 )
-from tests.support.fakes.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.stacks.crashes import Killed
 
 
 @pytest.fixture

@@ -11,9 +11,9 @@ from etcd_resize.errors import OutOfTime
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.instance_status import DATABASE_FILE
 from tests.support.fakes.durations import GIB, PROFILES, Durations, list_slow_cases
-from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.recovery_steps import create_slow_stack
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.recovery.recovery_steps import create_slow_stack
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 pytestmark = pytest.mark.usefixtures("rare_polls")
 

@@ -21,7 +21,7 @@ from tests.support.fakes.network_defaults import (
     FakeNetworkInterfaceClient,
     send_defaults_event,
 )
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 @pytest.mark.parametrize(("members", "default"), [(False, "off"), (True, "subnet")])

@@ -10,8 +10,8 @@ import pytest
 
 from etcd_resize.errors import Forbidden, Refused, Unavailable
 from etcd_resize.handlers import network
-from etcd_resize.model.stack_description import StackDescription
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
 
 EVENT = {

@@ -14,9 +14,8 @@ from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
 from tests.support.account.terminal import create_terminal
-from tests.support.fakes.crashes import Killed, take_over_stack_lock
-from tests.support.fakes.recovery_stacks import request_recovery
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.recovery.recovery_stacks import request_recovery
+from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
     create_stack,
     get_host,
@@ -25,8 +24,9 @@ from tests.support.fakes.recovery_steps import (
     open_operations,
     restore,
 )
-from tests.support.fakes.simulated_recovery import SimulatedStack
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.stacks.crashes import Killed, take_over_stack_lock
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def create_stack_whose_restore_is_undone() -> SimulatedStack:

@@ -8,13 +8,13 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.engine.failed_calls import RETRY_TIMEOUT_SECONDS
+from etcd_resize.engine.recovery.failed_calls import RETRY_TIMEOUT_SECONDS
 from etcd_resize.errors import Forbidden, Unavailable, Unreached
-from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.recovery.preview import LeaseSummary
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.services import build_error
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
     create_stack,
     get_host,
@@ -23,7 +23,7 @@ from tests.support.fakes.recovery_steps import (
     restore,
     run_command,
 )
-from tests.support.fakes.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
 
 KEY = "arn:aws:kms:us-east-1:000000000000:key/first"
 OUTAGE = Unavailable("cannot call AWS: SlowDown", "try again later")

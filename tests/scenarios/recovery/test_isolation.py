@@ -8,12 +8,12 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.model.divergence import IsolationRequest
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.health.divergence import IsolationRequest
 from etcd_resize.recovery.isolation import handle_isolation_request
-from tests.support.fakes.cloudformation import get_entry_address
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.stacks.cloudformation import get_entry_address
+from tests.support.fakes.stacks.stack import FakeStack
 
 MEMBER_NAMES = ("etcd-1", "etcd-2", "etcd-3")
 

@@ -9,17 +9,17 @@ import pytest
 
 from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.formats.serialization import from_dict, to_dict
+from etcd_resize.model.recovery.preview import LeaseSummary, RecoveryPreview
 from etcd_resize.recovery.member_data import MemberDataClient
-from tests.support.fakes import events
-from tests.support.fakes.recovery_stacks import (
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.recovery_stacks import (
     create_damaged_stack,
     get_member_machine,
     request_recovery,
     take_fake_snapshot,
 )
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 ORDERS = ("/service/orders/",)
 WITH_PATRONI = LeaseSummary(patroni_prefixes=ORDERS)

@@ -15,18 +15,17 @@ from etcd_resize.errors import Refused, Retryable, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers import health
 from etcd_resize.maintenance import healing
+from etcd_resize.model.aws.instances import Ec2Status
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.instances import Ec2Status
 from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.records import State
-from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview, RecoverySource
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.recovery.preview import LeaseSummary, RecoveryPreview, RecoverySource
 from etcd_resize.recovery import procedure
 from etcd_resize.recovery.member_data import MemberDataClient
-from tests.support.fakes import events
-from tests.support.fakes.certificates import TlsCluster
-from tests.support.fakes.recovery_stacks import (
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.recovery_stacks import (
     SNAPSHOT_URI,
     add_readable_snapshot,
     create_damaged_stack,
@@ -35,8 +34,9 @@ from tests.support.fakes.recovery_stacks import (
     take_fake_snapshot,
     terminate_members,
 )
-from tests.support.fakes.simulated_recovery import DAMAGED_DATA_OUTPUT
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.recovery.simulated_recovery import DAMAGED_DATA_OUTPUT
+from tests.support.fakes.stacks.certificates import TlsCluster
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def test_survivor_with_newest_data_bootstraps_and_others_join() -> None:

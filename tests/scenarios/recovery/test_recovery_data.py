@@ -12,17 +12,17 @@ import pytest
 from etcd_resize.errors import Refused, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.membership import Identity, Member, User
-from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.records import REPLACING, State
-from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount, RecoveryPreview
-from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.recovery.patroni import PatroniHandling
+from etcd_resize.model.recovery.preview import LeaseSummary, PrefixLeaseCount, RecoveryPreview
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
 from etcd_resize.recovery import procedure
-from etcd_resize_cli.repair import confirmation
-from tests.support.fakes import events
-from tests.support.fakes.recovery_stacks import (
+from etcd_resize_cli.repair.messages import confirmation
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.recovery_stacks import (
     SNAPSHOT_URI,
     add_readable_snapshot,
     create_damaged_stack,
@@ -31,7 +31,7 @@ from tests.support.fakes.recovery_stacks import (
     take_fake_snapshot,
     terminate_members,
 )
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 LOCK_LEASES = LeaseSummary(
     2,

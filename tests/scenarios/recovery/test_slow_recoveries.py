@@ -18,11 +18,9 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.terminal import create_terminal
-from tests.support.fakes import restore_source
-from tests.support.fakes.crashes import Killed
 from tests.support.fakes.durations import PROFILES, SUPPORTED_PROFILES, Durations
-from tests.support.fakes.recovery_stacks import request_recovery
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.recovery.recovery_stacks import request_recovery
+from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
     create_slow_stack,
     get_host,
@@ -32,7 +30,9 @@ from tests.support.fakes.recovery_steps import (
     restore,
     run_command,
 )
-from tests.support.fakes.simulated_recovery import Database, SimulatedStack
+from tests.support.fakes.recovery.simulated_recovery import Database, SimulatedStack
+from tests.support.fakes.services import restore_source
+from tests.support.fakes.stacks.crashes import Killed
 
 each_profile = pytest.mark.parametrize(
     ("profile", "size"),

@@ -18,7 +18,7 @@ from etcd_resize.planning.recovery.staging import FREE_SPACE_MARGIN_BYTES, REVIS
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.lost_members import LostMembers
-from tests.support.fakes.recovery_steps import (
+from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
     create_stack,
     get_host,
@@ -28,7 +28,7 @@ from tests.support.fakes.recovery_steps import (
     repair,
     restore_without_replacements,
 )
-from tests.support.fakes.simulated_recovery import (
+from tests.support.fakes.recovery.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
     MEMORY_FAULT_OUTPUT,
     SimulatedStack,

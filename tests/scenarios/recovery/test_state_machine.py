@@ -27,7 +27,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING, REPLACING, RESUMING, STOPPED, STOPPING
-from etcd_resize.model.recovery_request import RecoveryReply, RecoveryRequest
+from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.recovery.data_loss import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
@@ -38,14 +38,8 @@ from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.terminal import create_terminal
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
-from tests.support.fakes import epilogue
-from tests.support.fakes.ageing import ORIGIN_URI, AgeingBucket, AgeingInstances, pass_days
-from tests.support.fakes.certificates import invoke_action
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.crashes import Killed
 from tests.support.fakes.durations import Durations, draw_durations
-from tests.support.fakes.epilogue import TotalLoss
-from tests.support.fakes.simulated_recovery import (
+from tests.support.fakes.recovery.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
     DELETED_ALARM,
     MEMORY_FAULT_OUTPUT,
@@ -53,6 +47,12 @@ from tests.support.fakes.simulated_recovery import (
     build_member_stack,
 )
 from tests.support.fakes.speedups import poll_rarely
+from tests.support.fakes.stacks.ageing import ORIGIN_URI, AgeingBucket, AgeingInstances, pass_days
+from tests.support.fakes.stacks.certificates import invoke_action
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.crashes import Killed
+from tests.support.fakes.updates import epilogue
+from tests.support.fakes.updates.epilogue import TotalLoss
 from tests.support.fakes.updates.instrumentation import watch_etcd_changes
 from tests.support.fakes.updates.schedules import run_schedule
 

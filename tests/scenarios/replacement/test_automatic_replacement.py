@@ -13,15 +13,15 @@ from etcd_resize.maintenance.healing import replace_outdated_members_if_due
 from etcd_resize.maintenance.report.document import format_report_lines, serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.results import AutomationStatus
+from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.replacement import RefreshRecord
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.refresh import is_in_refresh_window
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import format_problems
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.failure_scenarios import format_problems
+from tests.support.fakes.stacks.stack import FakeStack
 
 DAY_SECONDS = 86400.0
 START_GRACE_HOURS = 0.02

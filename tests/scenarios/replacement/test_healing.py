@@ -13,15 +13,15 @@ from etcd_resize.gate import Gate
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.results import AutomationStatus
+from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.replacement import Outage, Outages
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.healing import HEALING_GRACE_SECONDS
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import format_problems
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.failure_scenarios import format_problems
+from tests.support.fakes.stacks.stack import FakeStack
 
 HEAL_AFTER_SECONDS = 600.0
 INSTANCE_OF = "the instance of"

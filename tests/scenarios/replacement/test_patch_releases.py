@@ -10,8 +10,8 @@ from etcd_resize.maintenance.healing import replace_outdated_members_if_due
 from etcd_resize.maintenance.report.document import format_report_lines, serialize_report
 from etcd_resize.maintenance.report.results import AutomationStatus
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.failure_scenarios import format_problems
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.failure_scenarios import format_problems
+from tests.support.fakes.stacks.stack import FakeStack
 
 TUESDAY = 1_699_930_800.0
 """2023-11-14 03:00 UTC."""

@@ -12,10 +12,10 @@ from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.rules import can_drain_member
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.etcd import FakeCluster, FakeGateway
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import DRAIN_SECONDS, FakeMachine, FakeStack
+from tests.support.fakes.services.etcd import FakeCluster, FakeGateway
+from tests.support.fakes.stacks.stack import DRAIN_SECONDS, FakeMachine, FakeStack
 
 
 def grow_and_list_instances(world: FakeStack, size: int) -> list[FakeMachine]:
@@ -213,7 +213,7 @@ def test_defragmentation_stops_if_drained_member_does_not_recover(
     action: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world, machines = create_fragmented_cluster()
-    monkeypatch.setattr("tests.support.fakes.stack.DRAIN_SECONDS", float("inf"))
+    monkeypatch.setattr("tests.support.fakes.stacks.stack.DRAIN_SECONDS", float("inf"))
     with pytest.raises(GaveUp, match=r"etcd-2 .* is not healthy.* 300 s"):
         run_defragmentation(world, action)
     assert (

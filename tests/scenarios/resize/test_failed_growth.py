@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def test_growth_still_reaches_the_new_voters_after_the_first_member_has_died() -> None:

@@ -11,8 +11,8 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.recovery_steps import count_writes, create_stack, get_instance, repair
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.recovery.recovery_steps import count_writes, create_stack, get_instance, repair
+from tests.support.fakes.stacks.stack import FakeStack
 
 ERROR = "x509: malformed tbs certificate"
 CRASH_LOOP = {"restarts": 3, "fatal_error": ERROR, "last_message": ERROR}

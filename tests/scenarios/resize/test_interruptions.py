@@ -10,8 +10,8 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import translate_aws_errors
 from etcd_resize.errors import Forbidden, Missing, Refused
-from tests.support.fakes.crashes import CrashableStack, CrashInjector, Killed
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.crashes import CrashableStack, CrashInjector, Killed
+from tests.support.fakes.stacks.stack import FakeStack
 
 # Test that the function can crash at any point, and that Lambda's retry then produces the same result.
 

@@ -8,8 +8,8 @@ import pytest
 
 from etcd_resize.errors import Retryable
 from etcd_resize.model.membership import Member
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def create_grown_stack() -> FakeStack:

@@ -11,12 +11,12 @@ import pytest
 from etcd_resize.errors import LearnerBehind, OutOfTime, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model.load import CpuSample
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
+from etcd_resize.model.probes.load import CpuSample
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.situations import format_headline, parse_situation
+from tests.support.fakes.builders.situations import format_headline, parse_situation
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 
 GIB = 1024**3
 LEADER_ADDRESS, LEARNER_ADDRESS = "10.0.0.2", "10.0.0.3"

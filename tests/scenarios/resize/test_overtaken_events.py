@@ -7,9 +7,9 @@ import pytest
 from etcd_resize.errors import Overtaken, Unfinished
 from etcd_resize.gate import Gate
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.crashes import take_over_stack_lock
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.stacks.crashes import take_over_stack_lock
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def test_overtaken_event_keeps_the_member_that_its_successor_has_promoted() -> None:

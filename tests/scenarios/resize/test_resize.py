@@ -14,9 +14,9 @@ from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.membership import Health, Identity, Member
 from etcd_resize.model.plan import Plan, Wait
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.crashes import take_over_stack_lock
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.stack import STABILIZATION_SECONDS, FakeStack
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.stacks.crashes import take_over_stack_lock
+from tests.support.fakes.stacks.stack import STABILIZATION_SECONDS, FakeStack
 
 
 def test_growth_to_seven_members_boots_instances_in_parallel() -> None:

@@ -10,7 +10,7 @@ import pytest
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Identity
 from tests.support.fakes.durations import PROFILES, SUPPORTED_PROFILES, list_slow_cases
-from tests.support.fakes.recovery_steps import count_writes, create_slow_stack
+from tests.support.fakes.recovery.recovery_steps import count_writes, create_slow_stack
 
 pytestmark = pytest.mark.usefixtures("rare_polls")
 

@@ -9,10 +9,10 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Refused, Retryable
+from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.instance_status import READY, InstanceStatus
-from etcd_resize.model.stack_description import StackDescription
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.stack import FakeStack
 
 REFUSAL = "no member can join, because these are down: etcd-2"
 

@@ -14,17 +14,17 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws.ec2 import Instances
 from etcd_resize.cloudformation import response
-from etcd_resize.engine.deletion import record_observed_protections
+from etcd_resize.engine.deletion.protection import record_observed_protections
 from etcd_resize.engine.executor import UNPROTECT_TIMEOUT_SECONDS
 from etcd_resize.errors import DENIAL_REMEDY, FAILED_DELETION_REMEDY, Forbidden, Refused
 from etcd_resize.handlers import network
-from etcd_resize.model.console import find_failure_line
-from tests.support.fakes import events
-from tests.support.fakes.aws import FakeInstances
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.named_stack import NamedStack
-from tests.support.fakes.route53 import OWN_ZONE_ID
-from tests.support.fakes.stack import FakeStack
+from etcd_resize.model.aws.console import find_failure_line
+from tests.support.fakes.builders import events
+from tests.support.fakes.services.aws import FakeInstances
+from tests.support.fakes.services.route53 import OWN_ZONE_ID
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.named_stack import NamedStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 STOP, TERMINATION, LOOKUP = "DisableApiStop", "DisableApiTermination", "DescribeInstanceAttribute"
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.engine.services import Attributes
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 @dataclass

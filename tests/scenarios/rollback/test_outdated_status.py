@@ -2,9 +2,9 @@
 
 from unittest.mock import Mock
 
-from tests.support.fakes.resize_state_machine import ResizeStateMachine
 from tests.support.fakes.updates.deployment import At
 from tests.support.fakes.updates.incidents import Cancel, OutdatedStatus
+from tests.support.fakes.updates.resize_state_machine import ResizeStateMachine
 
 
 def create_machine() -> ResizeStateMachine:

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.errors import EtcdResizeError, Refused
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.planning.admission import MAX_SIGNING_DELAY_SECONDS
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 @pytest.fixture

@@ -12,9 +12,9 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_requ
 from etcd_resize.errors import Missing, Refused, Retryable, Unfinished
 from etcd_resize.handlers import health
 from etcd_resize.model.membership import Identity
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_identity, get_entry_instance
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.cloudformation import get_entry_identity, get_entry_instance
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def fail_all_members(world: FakeStack) -> None:

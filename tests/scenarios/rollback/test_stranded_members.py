@@ -16,11 +16,11 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS
 from etcd_resize.errors import Refused, Unreached
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.records import RecoveryRecord, State
-from etcd_resize.model.stack_status import StackStatus
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.stack import FakeStack
 
 PROTECTION_SETTINGS = pytest.mark.parametrize(
     ("before", "during"), [("true", "true"), ("true", "false"), ("false", "true"), ("false", "false")]

@@ -13,12 +13,12 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, Request
 from etcd_resize.engine.admission import admit_event
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Forbidden, Refused
-from etcd_resize.model.stack_status import StackStatus
-from tests.support.fakes.events import build_event
-from tests.support.fakes.resize_state_machine import ResizeStateMachine
-from tests.support.fakes.stack_history import FakeStackHistory
+from etcd_resize.model.aws.stack_status import StackStatus
+from tests.support.fakes.builders.events import build_event
+from tests.support.fakes.services.stack_history import FakeStackHistory
 from tests.support.fakes.updates.deployment import At, Deployer
 from tests.support.fakes.updates.incidents import Cancel, Crash, FailMember
+from tests.support.fakes.updates.resize_state_machine import ResizeStateMachine
 
 Flaw = Callable[[Deployer], None]
 OPTIONAL_FIELDS = ("LogicalResourceId", "PhysicalResourceId", "ResourceType", "ResourceStatus")

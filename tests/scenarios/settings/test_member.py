@@ -13,9 +13,9 @@ from etcd_resize.errors import Missing, Refused
 from etcd_resize.etcd.tuning import CLIENT_SETTINGS, build_settings_for_many_clients
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MemberRecord
-from tests.support.fakes import events
-from tests.support.fakes.events import STATE_PREFIX, build_event, build_member_properties
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.builders.events import STATE_PREFIX, build_event, build_member_properties
+from tests.support.fakes.stacks.stack import FakeStack
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.77")
 

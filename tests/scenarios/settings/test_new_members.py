@@ -10,10 +10,14 @@ from etcd_resize.errors import Refused
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.planning.new_members import get_instance_type_architecture
-from tests.support.fakes import events
-from tests.support.fakes.failure_scenarios import store_properties
-from tests.support.fakes.recovery_stacks import request_recovery, take_fake_snapshot, terminate_members
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.recovery_stacks import (
+    request_recovery,
+    take_fake_snapshot,
+    terminate_members,
+)
+from tests.support.fakes.stacks.failure_scenarios import store_properties
+from tests.support.fakes.stacks.stack import FakeStack
 
 GIB = 1024**3
 X86_IMAGE = "ami-00000000000000086"

@@ -17,8 +17,8 @@ from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.instance import userdata
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.events import STACK_ID, build_event, build_member_properties
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STACK_ID, build_event, build_member_properties
+from tests.support.fakes.stacks.stack import FakeStack
 
 NEW_MEMBER = Identity("etcd", "etcd-9", "10.0.0.9")
 

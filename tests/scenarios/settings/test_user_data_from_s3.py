@@ -12,8 +12,8 @@ from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import Forbidden, InvalidRequest, Refused
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.stack import FakeStack
 
 DOCUMENT_URI, OTHER_URI = "s3://shop-files/machines.yaml", "s3://shop-files/machines-2.yaml"
 LONG_DOCUMENT = b"#cloud-config\nntp: {enabled: false}\n# " + b"-" * 20_000 + b"\n"

@@ -9,7 +9,7 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.instance_status import DATABASE_FILE
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def test_snapshot_of_a_deleted_database_is_requested_only_from_a_version_that_survives_it(

@@ -18,11 +18,11 @@ from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.model.specs import RestoreSnapshot
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import format_problems
-from tests.support.fakes.offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.failure_scenarios import format_problems
+from tests.support.fakes.stacks.offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
+from tests.support.fakes.stacks.stack import FakeStack
 
 HOUR_SECONDS = 3600.0
 

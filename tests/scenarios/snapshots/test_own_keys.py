@@ -14,13 +14,19 @@ from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.results import Topic
-from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.recovery.preview import LeaseSummary
 from etcd_resize.planning.replacement.self_update import WAIT_FOR_KEY
 from etcd_resize_cli.errors import CommandError
-from tests.support.fakes.recovery_steps import count_writes, create_stack, get_instance, repair, run_command
-from tests.support.fakes.s3 import BUCKET_NAME, FakeS3
-from tests.support.fakes.simulated_recovery import SimulatedStack
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.recovery.recovery_steps import (
+    count_writes,
+    create_stack,
+    get_instance,
+    repair,
+    run_command,
+)
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.services.s3 import BUCKET_NAME, FakeS3
+from tests.support.fakes.stacks.stack import FakeStack
 
 KEY, OTHER_KEY = (f"arn:aws:kms:us-east-1:000000000000:key/{name}" for name in ("first", "second"))
 MARKERS = " ".join(["blue"] * 8)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.prefix_restore import PrefixRestorePlan
-from tests.support.fakes.stack import FakeStack
+from etcd_resize.model.recovery.prefix_restore import PrefixRestorePlan
+from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.processes.prefix_restore import RefusalError, RestoreRun
 
 

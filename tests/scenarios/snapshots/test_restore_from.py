@@ -10,17 +10,17 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.access.users import find_restored_cluster_login_error
 from etcd_resize.planning.rules import find_restore_uri_of_failed_stack
-from etcd_resize.planning.users import find_restored_cluster_login_error
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.restore_source import (
+from tests.support.fakes.builders.snapshots import build_snapshot
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.services.restore_source import (
     CHECKSUM,
     SNAPSHOT_URI,
     BucketWithSnapshot,
     inspect_snapshot_bytes,
 )
-from tests.support.fakes.snapshots import build_snapshot
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def test_only_first_instance_receives_snapshot_url_and_checksum() -> None:

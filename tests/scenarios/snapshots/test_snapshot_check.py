@@ -19,13 +19,13 @@ from etcd_resize.handlers.snapshot_check import verify_newest_snapshot_and_store
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS
-from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.model.specs import EtcdVersion
-from etcd_resize.planning import check_memory, housekeeping
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import format_problems
-from tests.support.fakes.stack import FakeStack
+from etcd_resize.planning.maintenance import check_memory, housekeeping
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.stacks.failure_scenarios import format_problems
+from tests.support.fakes.stacks.stack import FakeStack
 
 MEMBER_CONTENTS = KeyspaceSummary(revision=100, keys=7, hash=1234, compact_revision=50)
 MAX_CHECK_AGE_SECONDS = MAX_CHECK_AGE_HOURS * 3600.0

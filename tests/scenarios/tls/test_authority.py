@@ -22,9 +22,9 @@ from etcd_resize.errors import EtcdResizeError, InvalidRequest, Missing, Refused
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import CRL_ETCD_KEY
-from tests.support.fakes.bucket import FakeBucket
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.processes.installers import IS_CA, issue_certificate
 from tests.support.processes.tls import generate_key_pair
 

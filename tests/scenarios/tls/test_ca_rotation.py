@@ -16,10 +16,10 @@ from etcd_resize.certificates import revocation
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.crashes import CrashableStack, CrashInjector, Killed
-from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.crashes import CrashableStack, CrashInjector, Killed
 
 ROTATION_STEPS = ("1", "1,2", "2,1", "2")
 

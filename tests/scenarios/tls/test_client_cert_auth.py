@@ -7,12 +7,12 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.maintenance.authentication import enable_authentication
 from etcd_resize.maintenance.context import MaintenanceContext
-from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
+from etcd_resize.model.certificates.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.specs import RestoreSnapshot
-from tests.support.fakes.certificates import invoke_action
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.restore_source import CHECKSUM, SNAPSHOT_URI, BucketWithSnapshot
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.services.restore_source import CHECKSUM, SNAPSHOT_URI, BucketWithSnapshot
+from tests.support.fakes.stacks.certificates import invoke_action
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def test_kubernetes_client_blocks_turning_it_off() -> None:

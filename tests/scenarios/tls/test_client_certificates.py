@@ -14,13 +14,15 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
-from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
+from etcd_resize.model.certificates.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning import clients
-from etcd_resize.planning.users import UserAccount
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.certificates import (
+from etcd_resize.planning.access import clients
+from etcd_resize.planning.access.users import UserAccount
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.builders.situations import format_headline
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.certificates import (
     DAY_SECONDS,
     YEAR_SECONDS,
     TlsCluster,
@@ -28,11 +30,9 @@ from tests.support.fakes.certificates import (
     invoke_action,
     parse_certificate,
 )
-from tests.support.fakes.crashes import CrashInjector, Killed, take_over_stack_lock
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
-from tests.support.fakes.situations import format_headline
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.crashes import CrashInjector, Killed, take_over_stack_lock
+from tests.support.fakes.stacks.offsite_copies import COPY_PREFIX, create_stack_with_copy_bucket
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def collect_warnings(world: FakeStack) -> dict[str, str]:

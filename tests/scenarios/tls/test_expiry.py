@@ -22,10 +22,10 @@ from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.workflow import RepairWorkflow
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.certificates import DAY_SECONDS, invoke_action, parse_certificate
-from tests.support.fakes.recovery_steps import create_stack, get_host, open_operations, restore
-from tests.support.fakes.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.recovery_steps import create_stack, get_host, open_operations, restore
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.certificates import DAY_SECONDS, invoke_action, parse_certificate
 
 START = 1_795_000_000.0
 

@@ -18,12 +18,12 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.instance.agent_status import parse_status
 from etcd_resize.model.instance_status import InstanceStatus
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.certificates import YEAR_SECONDS, invoke_action, parse_certificate
+from tests.support.fakes.builders.company_authorities import COMPANY_CAS
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.company_authorities import COMPANY_CAS
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import FakeStack, get_instance_public_key
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.certificates import YEAR_SECONDS, invoke_action, parse_certificate
+from tests.support.fakes.stacks.stack import FakeStack, get_instance_public_key
 
 NOW = 1_795_000_000.0
 CA, SECOND_CA, THIRD_CA = (pki.create_ca("theirs", NOW - number, number) for number in (1, 2, 3))

@@ -18,12 +18,12 @@ from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.certificates import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.crashes import CrashableStack, CrashInjector, Killed
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.named_stack import DOMAIN, NamedStack
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.certificates import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate
+from tests.support.fakes.stacks.crashes import CrashableStack, CrashInjector, Killed
+from tests.support.fakes.stacks.named_stack import DOMAIN, NamedStack
+from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.processes.tls import Issuer
 
 

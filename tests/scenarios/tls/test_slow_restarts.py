@@ -8,11 +8,11 @@ import pytest
 
 from etcd_resize.errors import Retryable
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.certificates import invoke_action
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.durations import PROFILES, list_slow_cases
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.recovery_steps import create_slow_stack, get_host
-from tests.support.fakes.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.recovery_steps import create_slow_stack, get_host
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.stacks.certificates import invoke_action
 
 pytestmark = pytest.mark.usefixtures("rare_polls")
 

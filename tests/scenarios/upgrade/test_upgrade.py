@@ -7,8 +7,8 @@ import base64
 import pytest
 
 from etcd_resize.errors import Refused
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def test_rolling_upgrade_over_two_minor_versions() -> None:

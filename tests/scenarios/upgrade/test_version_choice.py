@@ -7,7 +7,7 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.releases import DEFAULT_VERSION, IMAGE_DIGESTS, choose_etcd_source
 from etcd_resize.model.specs import EtcdVersion
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 MINOR_VERSION = DEFAULT_VERSION.rpartition(".")[0]
 NEWER, NEWEST = f"{MINOR_VERSION}.99", f"{MINOR_VERSION}.100"

@@ -16,8 +16,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.certificates import pki
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 from playground.client.local import Playground
 from playground.host.tools import find_etcd

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from etcd_resize.model.adoption import SHARED_CA_WARNING
+from etcd_resize.model.maintenance.adoption import SHARED_CA_WARNING
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World

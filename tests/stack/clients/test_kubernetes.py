@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from etcd_resize.etcd.client import create_client
-from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
+from etcd_resize.planning.maintenance.housekeeping import DRAIN_THRESHOLD_BYTES
 from playground.client.local import Playground
 from playground.host import tools
 from playground.host.waiting import wait_until

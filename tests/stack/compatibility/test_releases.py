@@ -12,9 +12,9 @@ import pytest
 
 from etcd_resize.engine.admission import FALLBACK_WARNING
 from etcd_resize.etcd.client import create_client
+from etcd_resize.model.formats.serialization import from_dict, to_json
 from etcd_resize.model.records import State
-from etcd_resize.model.serialization import from_dict, to_json
-from etcd_resize.planning.dns import PROPAGATION_SECONDS
+from etcd_resize.planning.network.dns import PROPAGATION_SECONDS
 from etcd_resize.planning.recovery.phases import Observation, enter_stopping
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from playground.client.account import DeploymentResult

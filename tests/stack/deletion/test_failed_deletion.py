@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.errors import FAILED_DELETION_PAGE
-from etcd_resize_cli.cloud import instance_power
+from etcd_resize_cli.cloud.ec2 import instance_power
 from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks

@@ -13,11 +13,12 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize_cli import __main__ as command
-from etcd_resize_cli.cloud import roles
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import preflight, role_stacks
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.deployment.checks import preflight
+from etcd_resize_cli.deployment.messages.failure_report import explain_last_failure
+from etcd_resize_cli.deployment.roles import role_stacks
 from etcd_resize_cli.errors import CommandError
 from playground.client.local import Playground
 from playground.client.profiles import apply_quota_profile

@@ -14,7 +14,7 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
-from tests.support.fakes.same_name_stack import SameNameWorld
+from tests.support.fakes.stacks.same_name_stack import SameNameWorld
 from tests.support.stacks.permissions import create_role, read_denials
 
 pytestmark = [pytest.mark.stack, pytest.mark.long]

@@ -13,7 +13,7 @@ from etcd3.exceptions import Etcd3Exception
 from grpc import RpcError
 
 from etcd_resize.etcd.client import create_client
-from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
+from etcd_resize.planning.maintenance.housekeeping import DRAIN_THRESHOLD_BYTES
 from playground.client.local import Playground
 from playground.host import tools
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until

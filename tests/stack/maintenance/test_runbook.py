@@ -22,7 +22,7 @@ from playground.load.world import World
 from playground.machines.machines import Machine
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.fakes.same_name_stack import SameNameWorld
+from tests.support.fakes.stacks.same_name_stack import SameNameWorld
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd
 from tests.support.stacks.cluster_keys import put_key, read_test_keys

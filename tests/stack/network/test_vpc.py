@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.planning.vpc import STACK_TAG_PREFIX
+from etcd_resize.planning.network.vpc import STACK_TAG_PREFIX
 from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.load.world import World

@@ -12,7 +12,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-from etcd_resize_cli.cloud.roles import format_role_name
+from etcd_resize_cli.cloud.iam.roles import format_role_name
 from etcd_resize_cli.release_files import load_template
 from playground.client.advice import NEXT_COMMAND_PATTERN
 from playground.client.local import Playground

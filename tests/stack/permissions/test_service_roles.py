@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.cloud import roles
+from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.release_files import read_template_text
 from playground.client.local import Playground
 from playground.host.threads import StoppableThread
@@ -22,7 +22,7 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.fakes.same_name_stack import SameNameWorld
+from tests.support.fakes.stacks.same_name_stack import SameNameWorld
 from tests.support.stacks.permissions import create_role, read_denials
 
 pytestmark = pytest.mark.stack

@@ -28,11 +28,11 @@ from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, State, StoredSettings
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.vpc import plan_acquire_s3_endpoint, plan_release_s3_endpoint
-from etcd_resize_cli.cloud.stored_state import open_state_store
+from etcd_resize.planning.network.vpc import plan_acquire_s3_endpoint, plan_release_s3_endpoint
+from etcd_resize_cli.cloud.s3.stored_state import open_state_store
 from playground.client.local import Playground
-from tests.support.fakes.bucket import FakeBucket
 from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.services.bucket import FakeBucket
 
 pytestmark = [pytest.mark.stack, pytest.mark.ci]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from etcd_resize_cli.cloud.uploads import format_upload_bucket_name
+from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
 from playground.client import advice
 from playground.client.local import Playground
 from playground.host.waiting import wait_until

@@ -16,9 +16,9 @@ import pytest
 
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.etcd.client import create_client
-from etcd_resize_cli.cloud import instance_power
-from etcd_resize_cli.cloud.stack_outputs import DerivedOutputs
-from etcd_resize_cli.cloud.stacks import fetch_processed_template
+from etcd_resize_cli.cloud.cloudformation.stack_outputs import DerivedOutputs
+from etcd_resize_cli.cloud.cloudformation.stacks import fetch_processed_template
+from etcd_resize_cli.cloud.ec2 import instance_power
 from etcd_resize_cli.diagnosis.progress import select_pending_events
 from etcd_resize_cli.stack_parameters import StackParameters
 from playground.client.local import Playground

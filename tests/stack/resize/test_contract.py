@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from playground.load.world import SHORT_TIMEOUT_PARAMETERS, World
-from tests.support.fakes.cloudformation import FakeCloudFormation
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.cloudformation import FakeCloudFormation
+from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.processes.etcd import require_etcd
 from tests.support.processes.process_stack import ProcessStack
 

@@ -14,13 +14,13 @@ import pytest
 
 from etcd_resize.certificates import pki
 from etcd_resize_cli.access import connection
-from etcd_resize_cli.cloud import stacks
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.session.account import Account
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
-from tests.support.fakes.same_name_stack import SameNameWorld
+from tests.support.fakes.stacks.same_name_stack import SameNameWorld
 
 pytestmark = pytest.mark.stack
 

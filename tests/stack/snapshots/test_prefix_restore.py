@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import create_client
-from etcd_resize.model.key_values import encode_key
-from etcd_resize.model.prefix_restore import PrefixRestoreRequest
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.probes.key_values import encode_key
+from etcd_resize.model.recovery.prefix_restore import PrefixRestoreRequest
 from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks

@@ -30,8 +30,8 @@ from playground.load.connections import Connections
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.fakes.events import build_cluster_properties
-from tests.support.fakes.stack import get_instance_public_key
+from tests.support.fakes.builders.events import build_cluster_properties
+from tests.support.fakes.stacks.stack import get_instance_public_key
 from tests.support.machines.containers import provide_host_addresses
 from tests.support.processes.addresses import TESTS_NETWORK
 from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER, DocumentedClients

@@ -9,7 +9,7 @@ from tests.support.account.services import Document
 from tests.support.account.services.stacks import ResourceRecord
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.checkout.templates import TEMPLATE
-from tests.support.fakes.simulated_recovery import DELETED_ALARM, SimulatedStack
+from tests.support.fakes.recovery.simulated_recovery import DELETED_ALARM, SimulatedStack
 
 RESOURCES = {**TEMPLATE["Resources"], DELETED_ALARM.logical_id: {"Type": DELETED_ALARM.type}}
 PROCESSED_TEMPLATE = json.loads(json.dumps(TEMPLATE | {"Resources": RESOURCES}, default=str))

@@ -15,12 +15,12 @@ from etcd_resize.aws import PROVIDER_TAG
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model import snapshot_names
 from etcd_resize.model.dns import DnsRecord, MemberNames
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, State
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize_cli.compatibility.role_revision import get_template_release
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import Document, build_error
@@ -28,9 +28,9 @@ from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.services.stacks import STACK_TYPE, ResourceRecord, StackRecord
 from tests.support.account.terminal import Terminal
 from tests.support.checkout.templates import TEMPLATE
+from tests.support.fakes.builders.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 MEMBER_STACK_ID = build_nested_stack_id(1)
 FUNCTION_SUFFIXES = {"Provider": "resize", "NetworkProvider": "net", "Inside": "inside"}

@@ -19,8 +19,8 @@ from botocore.credentials import Credentials
 
 from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.uploads import NESTED_TEMPLATE_NAMES
+from etcd_resize_cli.cloud.s3.uploads import NESTED_TEMPLATE_NAMES
+from etcd_resize_cli.cloud.session.account import Account
 from tests.support.account import timing
 from tests.support.account.services import REGION, Document
 from tests.support.account.services.cloudformation import CloudFormationService

@@ -1,7 +1,7 @@
 """Give the command botocore's real clients, paginators and waiters, whose calls end in a function instead of AWS.
 
 botocore validates each request against the model of its service. Nothing is serialized, signed or retried, so the tests
-of retries use ``tests/support/fakes/scripted_aws.py``.
+of retries use ``tests/support/fakes/services/scripted_aws.py``.
 """
 
 from __future__ import annotations

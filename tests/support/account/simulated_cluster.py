@@ -12,8 +12,8 @@ from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.client_certificates import handle_client_certificate_request
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.replacement import AutomaticReplacement
-from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.recovery.isolation import handle_isolation_request
 from etcd_resize.recovery.procedure import handle_recovery_request
 from tests.support.account.fake_account import FakeAccount
@@ -22,9 +22,9 @@ from tests.support.account.services.stacks import STACK_TYPE, ResourceRecord, St
 from tests.support.account.services.vpc import NETWORK_PARAMETERS
 from tests.support.account.simulated_instances import SimulatedInstances
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_instance, get_entry_number
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.cloudformation import get_entry_instance, get_entry_number
+from tests.support.fakes.stacks.stack import FakeStack
 
 FUNCTION_SUFFIXES = {
     "ClusterHealth": "health",

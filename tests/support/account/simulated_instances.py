@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from etcd_resize.aws import PROVIDER_TAG
 from tests.support.account.services import REGION, build_error
 from tests.support.account.services.ec2 import Ec2Service, InstanceRecord
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_number
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.cloudformation import get_entry_number
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 @dataclass(kw_only=True)

@@ -18,7 +18,8 @@ import botocore.waiter
 import pytest
 
 import etcd_resize_cli
-from etcd_resize_cli.cloud import job_logs, stack_watcher
+from etcd_resize_cli.cloud import stack_watcher
+from etcd_resize_cli.cloud.functions import job_logs
 from tests.support.fakes.clock import FakeClock
 
 MAX_PAUSE_SECONDS = 150.0

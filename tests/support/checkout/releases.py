@@ -9,7 +9,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from etcd_resize.model.versions import parse_release_number
+from etcd_resize.model.formats.versions import parse_release_number
 from playground.client.local import Playground
 from scripts import prepack
 from scripts.interface import files

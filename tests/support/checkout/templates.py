@@ -17,8 +17,8 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize_cli.templates import TemplateEvaluator, TemplateLoader
 from playground.host.tools import ROOT
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 TEMPLATE = yaml.load((ROOT / "template.yaml").read_text(), TemplateLoader)  # noqa: S506 - It is a safe loader.
 TEMPLATE_DEFAULTS = {name: str(spec.get("Default", "")) for name, spec in TEMPLATE["Parameters"].items()}

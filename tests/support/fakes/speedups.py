@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 from etcd_resize.cloudformation import request
 from etcd_resize.instance import userdata
-from etcd_resize.model import serialization
+from etcd_resize.model.formats import serialization
 
 _cached_render = lru_cache(1000)(userdata.render)
 _cached_gzip = SimpleNamespace(compress=lru_cache(1000)(gzip.compress))

@@ -25,7 +25,7 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import archives, rootfs
 from playground.machines.containers import REBOOT_EXIT_STATUS, Container
 from playground.machines.network import Network
-from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES
 from tests.support.processes.etcd import require_etcd
 
 HEALTHY = "healthy"

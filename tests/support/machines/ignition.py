@@ -15,7 +15,7 @@ import pytest
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
-from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES
 
 GOLDEN_FOLDER = tools.ROOT / "tests/unit/golden"
 BASE_DOCUMENT = (GOLDEN_FOLDER / "ignition-base.json").read_bytes()

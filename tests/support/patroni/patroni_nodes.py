@@ -1,8 +1,8 @@
 """Run the nodes of many Patroni clusters in one process, with Patroni's own code and a stub for PostgreSQL.
 
-This program needs the Python in .tools/clients. Its argument is a JSON file that ``bench.patroni.PatroniLoad`` writes.
-It prints a line of JSON for each renewal of a leader lock, for each demotion, and for each lock that a running
-primary lost and then regained.
+This program needs the Python in .tools/clients. Its argument is a JSON file that
+``bench.libraries.patroni.PatroniLoad`` writes. It prints a line of JSON for each renewal of a leader lock, for each
+demotion, and for each lock that a running primary lost and then regained.
 """
 
 import json

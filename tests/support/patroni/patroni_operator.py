@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from time import monotonic, strptime
 from typing import TypeVar
 
-from etcd_resize.model.text import format_name
+from etcd_resize.model.formats.text import format_name
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from tests.support.patroni.servers import Node
 

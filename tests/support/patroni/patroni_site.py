@@ -11,8 +11,11 @@ from typing import TypeVar
 
 import yaml
 
-from etcd_resize.model.recovery_preview import LeaseSummary
-from etcd_resize_cli.repair.client_advice import describe_client_steps, describe_remaining_client_steps
+from etcd_resize.model.recovery.preview import LeaseSummary
+from etcd_resize_cli.repair.messages.client_advice import (
+    describe_client_steps,
+    describe_remaining_client_steps,
+)
 from tests.support.patroni.servers import Node, Settings
 from tests.support.processes.bare_restore import RestorableEtcd
 

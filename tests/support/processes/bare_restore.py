@@ -14,8 +14,8 @@ from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance.agent import REVISION_BUMP
 from etcd_resize.model.membership import Identity, User
-from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
-from etcd_resize.model.recovery_preview import LEASES_AUTO, LeaseSummary
+from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
+from etcd_resize.model.recovery.preview import LEASES_AUTO, LeaseSummary
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.snapshot_edit import SnapshotEdit, read_and_plan_snapshot_edit

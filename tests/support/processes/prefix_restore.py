@@ -11,8 +11,9 @@ from uuid import uuid4
 
 from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
 from etcd_resize.engine.services import Services
-from etcd_resize.model.key_values import encode_key
-from etcd_resize.model.prefix_restore import (
+from etcd_resize.model.formats.serialization import from_dict, to_dict
+from etcd_resize.model.probes.key_values import encode_key
+from etcd_resize.model.recovery.prefix_restore import (
     SNAPSHOT_FILE,
     PrefixRestorePlan,
     PrefixRestoreProgress,
@@ -20,9 +21,8 @@ from etcd_resize.model.prefix_restore import (
     format_proof_key,
     format_run_folder,
 )
-from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.recovery.prefix_restore import handle_prefix_restore_request
-from tests.support.fakes.events import STATE_PREFIX
+from tests.support.fakes.builders.events import STATE_PREFIX
 
 LAMBDA_BUDGET_SECONDS = 885.0
 

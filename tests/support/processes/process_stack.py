@@ -15,10 +15,15 @@ from etcd_resize.model.records import ManagedMember, State, StoredSettings
 from playground.machines import machines, userdata
 from playground.machines.machines import BootConditions, LaunchSpec, Machine
 from playground.machines.process_machine import ProcessMachine
-from tests.support.fakes import events, in_process_proxy
-from tests.support.fakes.aws import FakeImages, FakeInstances, FakeSecrets, FakeStacks
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.cloudformation import FakeCloudFormation, get_entry_address, get_entry_instance
+from tests.support.fakes.builders import events
+from tests.support.fakes.services import in_process_proxy
+from tests.support.fakes.services.aws import FakeImages, FakeInstances, FakeSecrets, FakeStacks
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.cloudformation import (
+    FakeCloudFormation,
+    get_entry_address,
+    get_entry_instance,
+)
 from tests.support.processes.etcd import UnmanagedCluster, wait_for_healthy_cluster
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from etcd_resize_cli.cloud import instance_power
+from etcd_resize_cli.cloud.ec2 import instance_power
 from playground.load.world import World
 from playground.machines.machines import Machine
 from tests.playground.stack_client import StackClient

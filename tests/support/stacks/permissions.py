@@ -19,7 +19,7 @@ from typing import Any, Self
 import boto3
 from botocore.config import Config
 
-from etcd_resize_cli.cloud.operator_policies import build_shared_role_policy
+from etcd_resize_cli.cloud.iam.operator_policies import build_shared_role_policy
 from playground.client.account import PACKAGES_BUCKET
 from playground.client.local import Playground
 from playground.host.journal import Journal

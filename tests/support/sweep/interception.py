@@ -28,9 +28,9 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import REGION, Document
-from tests.support.fakes import stack as fake_stack
-from tests.support.fakes.s3 import BUCKET_NAME, FakeS3
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.s3 import BUCKET_NAME, FakeS3
+from tests.support.fakes.stacks import stack as fake_stack
+from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.sweep.calls import find_target
 from tests.support.sweep.faults import ErrorKind, Fault
 

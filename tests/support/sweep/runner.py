@@ -16,7 +16,7 @@ from typing import NoReturn
 from unittest.mock import Mock, patch
 
 from etcd_resize.aws import heartbeat
-from etcd_resize_cli.repair import progress
+from etcd_resize_cli.repair.messages import progress
 from tests.support.fakes.speedups import poll_rarely, speed_up_fake_stacks
 from tests.support.sweep.calls import OutsideCall, find_call_site
 from tests.support.sweep.faults import Duration, ErrorKind, Fault

@@ -9,16 +9,16 @@ from functools import partial
 from typing import Any
 
 from etcd_resize.errors import EtcdResizeError
+from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.membership import Health, Member
-from etcd_resize.model.s3_uris import get_file_name
-from etcd_resize.model.snapshot_names import is_permanent
-from etcd_resize.model.snapshots import KeyspaceSummary
+from etcd_resize.model.recovery.snapshot_names import is_permanent
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary
 from playground.client.account import DeploymentResult
 from tests.support.account.damaged_cluster import DamagedCluster
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.named_stack import NamedStack
-from tests.support.fakes.recovery_stacks import add_readable_snapshot
-from tests.support.fakes.simulated_recovery import Database, Host, SimulatedStack
+from tests.support.fakes.recovery.recovery_stacks import add_readable_snapshot
+from tests.support.fakes.recovery.simulated_recovery import Database, Host, SimulatedStack
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.named_stack import NamedStack
 
 SPLIT_CLUSTER_ID = 0xBAD
 """The ID of a cluster that somebody has restored on a member by hand."""

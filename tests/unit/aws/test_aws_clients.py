@@ -25,17 +25,17 @@ from etcd_resize.aws.bucket import Bucket, StateStore
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.compatibility import takeover
 from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unreached
-from etcd_resize.model.health_history import HealthHistory
-from etcd_resize.model.instances import TERMINATED, Ec2Status, ImageDescription
+from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescription
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.formats.serialization import from_dict, to_dict
+from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, State
+from etcd_resize.model.recovery.snapshots import SnapshotCheckResult, SnapshotCopyRecord
 from etcd_resize.model.replacement import Outage, Outages, RefreshRecord
 from etcd_resize.model.restart_lock import RestartLock
-from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.model.snapshots import SnapshotCheckResult, SnapshotCopyRecord
-from etcd_resize.model.stack_description import StackDescription
-from etcd_resize_cli.cloud.account import Account
-from tests.support.fakes.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
+from etcd_resize_cli.cloud.session.account import Account
+from tests.support.fakes.builders.events import STACK_ID, STATE_PREFIX, build_nested_stack_id
 
 MEMBER = Identity("etcd", "etcd-1", "10.0.0.5")
 DESIRED_MEMBER = DesiredMember(MEMBER, "i-0123456789abcdef0")

@@ -21,10 +21,14 @@ from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.cloudformation.request import MAX_TIMEOUT_SECONDS
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
-from etcd_resize.model.snapshot_names import format_name, format_name_prefix, format_split_name_prefix
+from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
+from etcd_resize.model.recovery.snapshot_names import (
+    format_name,
+    format_name_prefix,
+    format_split_name_prefix,
+)
 from etcd_resize.model.specs import RestoreSnapshot
-from tests.support.fakes.snapshots import build_snapshot
+from tests.support.fakes.builders.snapshots import build_snapshot
 
 # Test which of the bucket's objects count as snapshots of the cluster.
 

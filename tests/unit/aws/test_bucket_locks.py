@@ -13,10 +13,10 @@ from etcd_resize.gate import Gate, LockHeld
 from etcd_resize.model.records import State
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.safety import Verdict
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.s3 import FakeS3
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.s3 import FakeS3
+from tests.support.fakes.stacks.stack import FakeStack
 
 SAFE_STEP = Mock(needs_lock=True, members=(), judge=Verdict)
 

@@ -13,12 +13,12 @@ from botocore.response import StreamingBody
 
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Refused, UnusableSource
-from etcd_resize.model.patroni import PatroniHandling
+from etcd_resize.model.recovery.patroni import PatroniHandling
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.data_loss import is_evidence
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.restore_source import SNAPSHOT_URI, inspect_snapshot_bytes
-from tests.support.fakes.snapshots import build_snapshot
+from tests.support.fakes.builders.snapshots import build_snapshot
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.services.restore_source import SNAPSHOT_URI, inspect_snapshot_bytes
 
 
 def prepare_snapshot(objects: dict[str, bytes]) -> RestoreSnapshot:

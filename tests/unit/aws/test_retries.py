@@ -17,7 +17,7 @@ from etcd_resize.engine.services import run_in_thread
 from etcd_resize.errors import Refused, Unavailable
 from etcd_resize.handlers import maintenance
 from etcd_resize.model.records import State
-from tests.support.fakes.scripted_aws import (
+from tests.support.fakes.services.scripted_aws import (
     Response,
     ScriptedAws,
     build_error,

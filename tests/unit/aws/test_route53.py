@@ -10,9 +10,9 @@ import pytest
 from botocore.stub import Stubber
 
 from etcd_resize.aws.route53 import HostedZone
-from etcd_resize.engine.dns_deletion import delete_member_records
+from etcd_resize.engine.dns.removal import delete_member_records
 from etcd_resize.model.dns import DnsRecord, MemberNames
-from etcd_resize.planning.dns import build_dns_records
+from etcd_resize.planning.network.dns import build_dns_records
 
 DOMAIN = "etcd.internal"
 MEMBER = MemberNames("Z1", DOMAIN, "etcd-2", "blue", "10.0.0.2")

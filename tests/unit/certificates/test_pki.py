@@ -20,8 +20,8 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.membership import Identity
 from tests.support.checkout.doc_pages import read_command_blocks
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.stack import FakeStack, get_instance_public_key
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.stack import FakeStack, get_instance_public_key
 
 NOW = datetime(2026, 11, 26, 12, tzinfo=UTC)
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2", tls=True)

@@ -27,8 +27,8 @@ from etcd_resize.model.etcd_options import ETCD_OPTIONS
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import StoredSettings
 from scripts.interface import files
-from tests.support.fakes import events
-from tests.support.fakes.events import build_cluster_properties, build_event, build_member_properties
+from tests.support.fakes.builders import events
+from tests.support.fakes.builders.events import build_cluster_properties, build_event, build_member_properties
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
 DESIRED_MEMBER = "etcd-1@10.0.0.1/i-0123456789abcdef0"

@@ -32,9 +32,9 @@ from etcd_resize.instance import userdata
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
-from tests.support.fakes import events
-from tests.support.fakes.events import build_cluster_properties, build_event, build_member_properties
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.builders.events import build_cluster_properties, build_event, build_member_properties
+from tests.support.fakes.stacks.stack import FakeStack
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
 PAYLOADS = [

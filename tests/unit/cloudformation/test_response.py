@@ -10,8 +10,8 @@ import pytest
 from etcd_resize.cloudformation import response
 from etcd_resize.model.membership import ClusterView, Health, Member
 from scripts.interface import files
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def test_free_space_accounts_for_crhelper_envelope() -> None:

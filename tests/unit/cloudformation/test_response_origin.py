@@ -13,7 +13,7 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.events import FUNCTION_ARN, STACK_ID, build_event, build_member_properties
+from tests.support.fakes.builders.events import FUNCTION_ARN, STACK_ID, build_event, build_member_properties
 
 IDENTITY = Identity("etcd", "etcd-1", "10.0.0.1")
 SECRET = "X-Amz-Signature=0123456789abcdef"  # noqa: S105 — what must never be in a sentence

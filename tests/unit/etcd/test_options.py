@@ -13,13 +13,13 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.options import SUPPORTED_OPTIONS, build_option_variables, parse_etcd_options
 from etcd_resize.instance.instance_files import build_agent_files_with_etcd_wrapper
 from etcd_resize.instance.userdata import RENDERERS
-from etcd_resize_cli.deployment.existing_cluster import parse_options_parameter
+from etcd_resize_cli.deployment.messages.existing_cluster import parse_options_parameter
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 from playground.host.tools import ROOT
 from tests.support.checkout.templates import IDENTITY, find_values_in_user_data
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 @pytest.mark.parametrize(

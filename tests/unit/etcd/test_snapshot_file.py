@@ -15,7 +15,7 @@ import pytest
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
 from etcd_resize.recovery.snapshot_index import download_and_index_snapshot
-from tests.support.fakes.snapshots import PAGE_BYTES, build_snapshot
+from tests.support.fakes.builders.snapshots import PAGE_BYTES, build_snapshot
 
 
 def read_storage_version(data: bytes) -> str:

@@ -14,9 +14,9 @@ from etcd_resize.etcd.tuning import (
 )
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import format_problems
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.stacks.failure_scenarios import format_problems
+from tests.support.fakes.stacks.stack import FakeStack
 
 SNAPSHOT_COUNT_OPTION = ("ETCD_SNAPSHOT_COUNT", str(SNAPSHOT_COUNT))
 EXPERIMENTAL_CATCH_UP_OPTION = ("ETCD_EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES", str(CATCH_UP_ENTRIES))

@@ -18,11 +18,11 @@ from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Credentials, Identity, User
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.etcd import FakeCluster, FakeGateway
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.in_process_proxy import create_invoker
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.etcd import FakeCluster, FakeGateway
+from tests.support.fakes.services.in_process_proxy import create_invoker
+from tests.support.fakes.stacks.stack import FakeStack
 
 OPERATIONS = [*("add_learner", "promote", "remove", "move_leader"), "copy", "order", "view", "ask"]
 

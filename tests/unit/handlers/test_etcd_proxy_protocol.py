@@ -24,12 +24,12 @@ from etcd_resize.etcd import proxy_operations
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
 from etcd_resize.handlers.etcd_proxy import ROUTES, EtcdProxy
 from etcd_resize.instance.agent import AgentClient
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.instance_status import READY, InstanceStatus
-from etcd_resize.model.key_values import GuardedWrite, serialize_writes
 from etcd_resize.model.membership import CORRUPT_ALARM, Credentials, Identity, User
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.probes.key_values import GuardedWrite, serialize_writes
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.etcd import FakeCluster, FakeGateway
+from tests.support.fakes.services.etcd import FakeCluster, FakeGateway
 
 RECORDING = Path(__file__).with_name("etcd_proxy_protocol.jsonl")
 IDENTITY = Identity("etcd", "m2", "10.0.0.2")

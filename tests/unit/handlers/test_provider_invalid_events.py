@@ -25,16 +25,16 @@ from etcd_resize.cloudformation.request import (
 from etcd_resize.cloudformation.response import MAX_RESPONSE_BYTES
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.membership import Identity
-from tests.support.fakes import events
-from tests.support.fakes.events import (
+from tests.support.fakes.builders import events
+from tests.support.fakes.builders.events import (
     FUNCTION_ARN,
     STACK_ID,
     build_cluster_properties,
     build_event,
     build_member_properties,
 )
-from tests.support.fakes.stack import FakeStack
-from tests.support.fakes.stack_history import FakeStackHistory
+from tests.support.fakes.services.stack_history import FakeStackHistory
+from tests.support.fakes.stacks.stack import FakeStack
 
 EVENT_COUNT = 50 * settings().max_examples
 SECRET = "X-Amz-Signature=0123456789abcdef"  # noqa: S105 — what must never be in a log

@@ -13,8 +13,8 @@ from etcd_resize.instance import agent
 from etcd_resize.instance.agent_status import parse_status
 from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, UNREACHABLE
 from playground.host.waiting import wait_until
+from tests.support.fakes.builders.snapshots import build_snapshot
 from tests.support.fakes.instance import IDENTITY, JOIN_COMMAND, FakeInstance, fetch_status
-from tests.support.fakes.snapshots import build_snapshot
 from tests.support.processes.addresses import find_free_port
 
 pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.

@@ -13,8 +13,8 @@ import pytest
 
 from etcd_resize.errors import Retryable
 from etcd_resize.model.instance_status import UNKNOWN
-from tests.support.fakes.in_process_proxy import create_proxy_client
 from tests.support.fakes.instance import BUCKET_URL, IDENTITY, FakeInstance, fetch_status
+from tests.support.fakes.services.in_process_proxy import create_proxy_client
 
 pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.
 

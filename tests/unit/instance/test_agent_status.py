@@ -12,7 +12,7 @@ from etcd_resize.instance.agent import AgentClient
 from etcd_resize.instance.agent_status import parse_cpu_sample, parse_status
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.instance_status import READY, UNKNOWN, UNREACHABLE
-from etcd_resize.model.load import CpuSample
+from etcd_resize.model.probes.load import CpuSample
 from tests.support.fakes.instance import IDENTITY, FakeInstance
 
 CURRENT_RESPONSE = "ready 3.6.17\nprotocol 2\njoined 0\netcd: \ndisk-free-bytes 0\nfatal-error \nend\n"

@@ -20,7 +20,6 @@ from etcd_resize.instance.agent import AgentClient
 from etcd_resize.model.membership import Credentials
 from playground.host.waiting import wait_until
 from scripts.interface.files import list_release_archives
-from tests.support.fakes.in_process_proxy import create_proxy_client
 from tests.support.fakes.instance import (
     BUCKET_URL,
     IDENTITY,
@@ -30,6 +29,7 @@ from tests.support.fakes.instance import (
     fetch_status,
     send_signed_command,
 )
+from tests.support.fakes.services.in_process_proxy import create_proxy_client
 from tests.support.processes.tls import EXPIRED_SIGNING_TIME, generate_key_pair
 
 pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.

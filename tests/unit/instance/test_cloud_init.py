@@ -29,10 +29,10 @@ from etcd_resize.instance import instance_files
 from etcd_resize.instance.cloud_init import render, render_fetcher
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.instance.userdata import decode_user_data_and_strip_comments
-from etcd_resize.model.console import find_failure_line
+from etcd_resize.model.aws.console import find_failure_line
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
-from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES
+from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES
 
 SPEC = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd", settings=DEFAULT_TUNING_VARIABLES)
 RELEASE = ReleaseArchive("https://mirror/etcd-v3.5.30-linux-{arch}.tar.gz", ("5" * 64, "6" * 64))

@@ -15,7 +15,7 @@ from etcd_resize.cloudformation.request import parse_stored_settings
 from etcd_resize.instance.cloud_init import render
 from etcd_resize.model.membership import PEER_PORT, Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive
-from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES, SETTINGS
+from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES, SETTINGS
 from tests.support.processes.addresses import TESTS_NETWORK
 
 pytestmark = pytest.mark.ci  # Most of these tests run the instance's shell programs.

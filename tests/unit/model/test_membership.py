@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.model.formats.serialization import from_dict, to_dict
+from etcd_resize.model.health.report import ReportedMember
 from etcd_resize.model.membership import (
     ClusterView,
     Health,
@@ -16,8 +18,6 @@ from etcd_resize.model.membership import (
     omit_advertised_name,
     select_newest_member_list,
 )
-from etcd_resize.model.report import ReportedMember
-from etcd_resize.model.serialization import from_dict, to_dict
 
 ADDRESS_URL, NAME_URL = "https://10.0.0.2:2379", "https://etcd.internal:2379"
 

@@ -18,7 +18,7 @@ from etcd_resize.model.plan import (
     Step,
 )
 from etcd_resize.planning.disruptions import Disruption, Effect, find_disruption
-from tests.support.fakes.views import assess_voters, build_view, describe_member, select_members
+from tests.support.fakes.builders.views import assess_voters, build_view, describe_member, select_members
 
 
 def disrupt(

@@ -12,21 +12,21 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.maintenance.healing import build_replacement_parameters
+from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.replacement import (
     MEMBER_NUMBERS,
     OPPOSITE_MARKER,
     AutomaticReplacement,
     ReplacementMarkers,
 )
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.markers import (
     compute_next_markers,
     format_replace_all_output,
     format_replace_one_output,
 )
 from etcd_resize.resources.settings import handler
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 BLUE, GREEN = ["blue"] * 7, ["green"] * 7
 UPDATE_OUTCOMES = st.sampled_from(["succeeds", "succeeds", "fails", "fails early", "is cancelled"])

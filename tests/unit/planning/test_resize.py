@@ -21,8 +21,8 @@ from etcd_resize.model.membership import (
     build_peer_url,
     compute_quorum_size,
 )
-from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import AddLearner, JoinCommand, ProtectInstance, Refuse, StartEtcd, Wait
+from etcd_resize.model.probes.peer_links import PeerLinks
 from etcd_resize.planning.resize import (
     DEAD_MEMBER_SECONDS,
     LEARNER_START_TIMEOUT_SECONDS,

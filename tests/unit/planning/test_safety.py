@@ -8,11 +8,11 @@ import pytest
 
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.safety import Risk, choose_successor, judge_promotion, judge_removal, judge_stop
-from etcd_resize_cli.cloud.report_parser import parse_report
-from tests.support.fakes.certificates import invoke_action
-from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.health_reports import build_health_report, build_problems
-from tests.support.fakes.views import assess_voters, select_members
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
+from tests.support.fakes.builders.health_reports import build_health_report, build_problems
+from tests.support.fakes.builders.views import assess_voters, select_members
+from tests.support.fakes.stacks.certificates import invoke_action
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 
 
 def create_cluster(size: int, leader: int, *cuts: tuple[int, int], **settings: str) -> MonitoredStack:
@@ -37,7 +37,7 @@ def test_leadership_goes_to_the_member_that_reaches_all_others(cut: tuple[int, i
 
 
 def test_cluster_whose_links_cannot_be_observed_still_shrinks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.support.fakes.etcd.FakeGateway.fetch_metrics", lambda *_: {})
+    monkeypatch.setattr("tests.support.fakes.services.etcd.FakeGateway.fetch_metrics", lambda *_: {})
     world = create_cluster(3, 3)
     world.resize(2)
     assert world.list_member_names() == ["etcd-1", "etcd-2"]

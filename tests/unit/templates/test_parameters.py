@@ -27,7 +27,7 @@ from etcd_resize.handlers.maintenance import ROUTES
 from etcd_resize.instance.instance_files import UNSET_VARIABLES
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.etcd_options import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
-from etcd_resize.model.serialization import to_json
+from etcd_resize.model.formats.serialization import to_json
 from etcd_resize_cli.templates import TemplateEvaluator
 from playground.host.tools import ROOT
 from scripts.interface.files import get_archive_version, list_release_archives
@@ -38,8 +38,8 @@ from tests.support.checkout.templates import (
     find_values_in_user_data,
     load_template,
 )
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 
 def choose_custom_parameters(name: str) -> dict[str, str]:
@@ -101,13 +101,12 @@ def test_new_property_is_stored_only_if_it_differs_from_its_default(monkeypatch:
 
 READ_SETTINGS_SCRIPT = """
 import json, sys
+from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.model.records import StoredSettings
 try:
-    from etcd_resize.cloudformation.request import parse_stored_settings
-    from etcd_resize.model.records import StoredSettings
+    from etcd_resize.model.formats.serialization import from_dict
+except ImportError:  # Release 0.15 has another layout.
     from etcd_resize.model.serialization import from_dict
-except ImportError:  # Release 0.6 has other names.
-    from etcd_resize.cloudformation.request import settings_of as parse_stored_settings
-    from etcd_resize.model.records import KeptSettings as StoredSettings, restored as from_dict
 stored = from_dict(StoredSettings, json.load(sys.stdin))
 parse_stored_settings(dict(stored.properties), stored.documents)
 print(parse_stored_settings.__code__.co_filename)

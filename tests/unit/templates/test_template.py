@@ -32,11 +32,11 @@ from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.model.etcd_options import STACK_MANAGED_VARIABLES
 from etcd_resize.model.membership import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, VoterCheck
 from etcd_resize.model.records import State
-from etcd_resize.planning.check_memory import NEW_STACK_MB
+from etcd_resize.planning.maintenance.check_memory import NEW_STACK_MB
 from playground.host.tools import ROOT
 from tests.support.checkout.templates import load_template
-from tests.support.fakes import events
-from tests.support.fakes.events import DEFAULT_TUNING_VARIABLES, build_event
+from tests.support.fakes.builders import events
+from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES, build_event
 from tests.support.stacks.permissions import Call, Grant
 
 PROVIDER_DEPENDENCIES = {

@@ -22,12 +22,12 @@ from etcd_resize.certificates.lazy_import import pki
 from etcd_resize.cloudformation.request import parse_setting
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
-from etcd_resize.model.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
+from etcd_resize.model.formats.versions import parse_release_number
+from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.records import State
-from etcd_resize.model.versions import parse_release_number
-from etcd_resize.planning.ca_constraints import find_constraint_violation
+from etcd_resize.planning.access.ca_constraints import find_constraint_violation
 
 _FIRST_RELEASE_WITH_IMPORT = (0, 8)
 

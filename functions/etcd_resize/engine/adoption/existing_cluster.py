@@ -1,6 +1,6 @@
 """Examine a running cluster before new members join it.
 
-``planning.existing_cluster`` and ``planning.join_version`` make the decisions.
+``planning.adoption.existing_cluster`` and ``planning.adoption.join_version`` make the decisions.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ from etcd_resize.errors import CannotJoin, InvalidRequest, Problem, Refused, Ret
 from etcd_resize.etcd import releases
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import ClusterView, Member, is_tls
-from etcd_resize.model.port_probes import PortProbes
+from etcd_resize.model.probes.port_probes import PortProbes
 from etcd_resize.model.records import State
-from etcd_resize.planning import existing_cluster as decisions
-from etcd_resize.planning import join_version, v2_api
-from etcd_resize.planning.advertised_urls import select_remote_urls
+from etcd_resize.planning import v2_api
+from etcd_resize.planning.adoption import existing_cluster as decisions
+from etcd_resize.planning.adoption import join_version
+from etcd_resize.planning.network.advertised_urls import select_remote_urls
 from etcd_resize.planning.new_members import VERSION_PARAMETERS
 
 PROBE_ATTEMPTS = 2

@@ -17,7 +17,7 @@ from etcd_resize.cloudformation.request import (
     parse_properties,
 )
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.failed_calls import retry_during_outage
+from etcd_resize.engine.recovery.failed_calls import retry_during_outage
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import (
     DENIAL_REMEDY,
@@ -30,15 +30,15 @@ from etcd_resize.errors import (
     Unavailable,
     Unfinished,
 )
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import (
     ManagedMember,
     State,
 )
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.planning.deletion import UNFINISHED_RECOVERY
-from etcd_resize.planning.departure import may_be_shared
+from etcd_resize.planning.deletion.departure import may_be_shared
+from etcd_resize.planning.deletion.last_snapshot import UNFINISHED_RECOVERY
 from etcd_resize.planning.health.assessment import assess_view
 
 PROTECTION_RESERVE_SECONDS = 90.0

@@ -1,8 +1,8 @@
 """Publish the addresses of the stack's voters in Route 53, and withdraw them before their members leave.
 
-``planning.dns`` decides on the records, and ``planning.resize`` on the moment. A failure stops only the removal of a
-healthy member, a new cluster, and a move to another domain or zone. In all other cases, it results in a warning and
-is stored, so that ``maintenance.dns_retry`` tries again.
+``planning.network.dns`` decides on the records, and ``planning.resize`` on the moment. A failure stops only the removal
+of a healthy member, a new cluster, and a move to another domain or zone. In all other cases, it results in a warning
+and is stored, so that ``maintenance.dns_retry`` tries again.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.cloudformation.request import ClusterProperties, Request, parse_setting
 from etcd_resize.engine.control_loop import StepHandler
-from etcd_resize.engine.dns_deletion import delete_member_records
+from etcd_resize.engine.dns.removal import delete_member_records
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, EtcdResizeError, Refused, Retryable
+from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.dns import MemberNames, PublicationRecord, get_record_key, get_record_values
-from etcd_resize.model.instances import TERMINATED
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, PublishAddresses, Refuse, Wait, WithdrawAddresses
-from etcd_resize.planning import dns
+from etcd_resize.planning.network import dns
 from etcd_resize.planning.resize import Publication
 
 RETRY_TIMEOUT_SECONDS = 20.0

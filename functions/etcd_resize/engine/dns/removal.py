@@ -9,7 +9,7 @@ from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.aws.route53 import HostedZone
 from etcd_resize.errors import Refused
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.planning.dns import find_member_records
+from etcd_resize.planning.network.dns import find_member_records
 
 
 def delete_member_records(zone: HostedZone, members: Sequence[MemberNames], *, tls: bool) -> None:

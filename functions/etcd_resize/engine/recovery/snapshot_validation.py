@@ -12,17 +12,17 @@ from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused, UnusableSource
 from etcd_resize.etcd import releases
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import RecoveryRecord
-from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
+from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
+from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.access.users import find_restored_cluster_login_error
 from etcd_resize.planning.recovery.data_loss import record_failure
 from etcd_resize.planning.recovery.plans import (
     describe_unread_snapshot,
 )
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
 from etcd_resize.planning.rules import find_quota_error
-from etcd_resize.planning.users import find_restored_cluster_login_error
 
 BCRYPT_MAX_BYTES = 72
 """bcrypt ignores everything in a password after this many bytes."""

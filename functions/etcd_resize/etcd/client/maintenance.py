@@ -29,7 +29,7 @@ from etcd_resize.model.membership import (
     Member,
 )
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
-from etcd_resize.model.snapshots import KeyspaceSummary
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary
 
 SNAPSHOT_TIMEOUT_SECONDS = 600.0
 SNAPSHOT_STALL_SECONDS = 60.0

@@ -27,6 +27,7 @@ from etcd_resize.etcd.client.rpc_errors import (
     diagnose_auth_error,
     needs_login,
 )
+from etcd_resize.model.health.split_brain import choose_reference_probe, list_outsiders, mask_other_clusters
 from etcd_resize.model.membership import (
     TIMEOUT_PROBLEM,
     ClusterView,
@@ -43,7 +44,6 @@ from etcd_resize.model.membership import (
     replace_probe_problem,
     select_newest_member_list,
 )
-from etcd_resize.model.split_brain import choose_reference_probe, list_outsiders, mask_other_clusters
 
 _T = TypeVar("_T")
 LEARNER_PROBE_TIMEOUT_SECONDS = 0.3

@@ -15,20 +15,20 @@ from etcd_resize.maintenance.report.results import (
     format_member_name_address_and_instance,
     get_days_until_function_certificate_expires,
 )
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.health.report import (
+    HealthReport,
+    ReportedFindings,
+    ReportedMember,
+    StoredMember,
+)
 from etcd_resize.model.membership import (
     ClusterView,
     compute_quorum_size,
     format_hex_id,
 )
 from etcd_resize.model.plan import Wait
-from etcd_resize.model.report import (
-    HealthReport,
-    ReportedFindings,
-    ReportedMember,
-    StoredMember,
-)
-from etcd_resize.model.serialization import to_dict
-from etcd_resize.planning import clients
+from etcd_resize.planning.access import clients
 from etcd_resize.planning.changes import is_recovery_running
 from etcd_resize.planning.health.evidence import collect_figures
 from etcd_resize.planning.recovery.fencing import list_instances_to_fence

@@ -17,9 +17,9 @@ from etcd_resize.maintenance.report.warnings import (
     compute_offsite_copy_age_ratio,
     find_snapshot_check_problem,
 )
-from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.model.report import ReportedMember
-from etcd_resize.planning import clients
+from etcd_resize.model.certificates.client_registry import ClientRegistry
+from etcd_resize.model.health.report import ReportedMember
+from etcd_resize.planning.access import clients
 from etcd_resize.planning.health import trends
 
 

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.certificate_fields import AuthorityExpiry
-from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.certificates.certificate_fields import AuthorityExpiry
+from etcd_resize.model.certificates.client_registry import ClientRegistry
+from etcd_resize.model.health.history import HealthHistory
+from etcd_resize.model.health.report import ReportedMember
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.jobs import Job
-from etcd_resize.model.load import LiveData
-from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.maintenance.jobs import Job
 from etcd_resize.model.membership import (
     ClusterView,
     DesiredMember,
@@ -21,16 +21,16 @@ from etcd_resize.model.membership import (
     Member,
     VoterCheck,
 )
-from etcd_resize.model.peer_links import PeerLinks
 from etcd_resize.model.plan import Step
+from etcd_resize.model.probes.load import LiveData
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.peer_links import PeerLinks
 from etcd_resize.model.records import ManagedMember, State
-from etcd_resize.model.report import ReportedMember
-from etcd_resize.model.snapshots import SnapshotCheckResult, SnapshotCopyRecord
-from etcd_resize.model.stack_description import StackDescription
+from etcd_resize.model.recovery.snapshots import SnapshotCheckResult, SnapshotCopyRecord
 from etcd_resize.planning.health.causes import find_causes
 from etcd_resize.planning.health.comparison import Comparison
+from etcd_resize.planning.health.dns_check import NameEvidence, NameVerdict
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_evidence
-from etcd_resize.planning.health.names import NameEvidence, NameVerdict
 
 DAY_SECONDS = 86400.0
 

@@ -17,6 +17,13 @@ from etcd_resize.maintenance.report.warnings import (
     compute_snapshot_age_ratio,
     find_warnings,
 )
+from etcd_resize.model.health.report import (
+    DEGRADED,
+    HEALTHY,
+    UNAVAILABLE,
+    ReportedMember,
+    build_reported_member,
+)
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
     DATA_GONE_PROBLEM,
@@ -27,17 +34,10 @@ from etcd_resize.model.membership import (
     compute_quorum_size,
     format_hex_id,
 )
-from etcd_resize.model.report import (
-    DEGRADED,
-    HEALTHY,
-    UNAVAILABLE,
-    ReportedMember,
-    build_reported_member,
-)
 from etcd_resize.planning.health.assessment import Quorum, assess_view
 from etcd_resize.planning.health.authorities import find_expired_ca_problem
 from etcd_resize.planning.health.causes import find_partition
-from etcd_resize.planning.health.names import NameVerdict, judge_names
+from etcd_resize.planning.health.dns_check import NameVerdict, judge_names
 from etcd_resize.planning.replacement.refresh import is_newer_image
 
 

@@ -14,14 +14,14 @@ from etcd_resize.maintenance.report.results import (
     find_managed_member,
     get_days_until_function_certificate_expires,
 )
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.health.report import ReportedMember
 from etcd_resize.model.membership import DesiredMember, Member
-from etcd_resize.model.report import ReportedMember
 from etcd_resize.model.specs import AGENT_VERSION
-from etcd_resize.model.text import format_command
-from etcd_resize.planning import clients
+from etcd_resize.planning.access import clients
 from etcd_resize.planning.health.authorities import find_expiring_ca_warning
 from etcd_resize.planning.health.evidence import find_early_warnings
-from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.recovery.patroni import find_pause_warnings
 from etcd_resize.planning.rules import (
     DOWNGRADE_CANCEL_COMMAND,

@@ -1,4 +1,4 @@
-"""Build the remedy for a call that AWS has denied. This module does no I/O.
+"""Build the remedy for a call that AWS has denied.
 
 Every denial has the same remedy. A hint adds a cause for which AWS's message is evidence, or a parameter that avoids
 the call.

@@ -1,4 +1,4 @@
-"""Describe the user's KMS keys, ``SnapshotKeyArn`` and ``SnapshotCopyKeyArn``. This module does no I/O."""
+"""Describe the user's KMS keys, ``SnapshotKeyArn`` and ``SnapshotCopyKeyArn``."""
 
 from __future__ import annotations
 

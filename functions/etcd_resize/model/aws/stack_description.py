@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 
 STALE_STATUS_SECONDS = 45.0
 """How long DescribeStacks may give outdated answers. It is eventually consistent, and users have seen 30 seconds."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, NotRequired, TypedDict
 
-from etcd_resize.model.client_registry import IssuedCertificate
-from etcd_resize.model.operation import FunctionOperation, ResponseT
-from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.certificates.client_registry import IssuedCertificate
+from etcd_resize.model.formats.operation import FunctionOperation, ResponseT
+from etcd_resize.model.formats.serialization import json_keys
 
 
 class RenewStackCertificates(FunctionOperation[dict[str, str]]):

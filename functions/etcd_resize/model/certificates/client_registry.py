@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.formats.serialization import json_keys
 
 SHARED_CLIENT_NAME = "shared"
 """The name of the shared client bundle that ``etcd-resize connect`` downloads."""

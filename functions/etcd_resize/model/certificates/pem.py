@@ -1,4 +1,4 @@
-"""Extract the blocks of a PEM file, and compare certificates by content. This module does no I/O.
+"""Extract the blocks of a PEM file, and compare certificates by content.
 
 Tools put descriptions and private keys around the certificates, and editors change the whitespace (RFC 7468, section
 2). This module does not need ``cryptography``, which the command and the health function lack.

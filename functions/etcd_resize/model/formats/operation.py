@@ -10,7 +10,12 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform, get_args
 
-from etcd_resize.model.serialization import from_json_value, map_fields_to_json_keys, to_arguments, to_dict
+from etcd_resize.model.formats.serialization import (
+    from_json_value,
+    map_fields_to_json_keys,
+    to_arguments,
+    to_dict,
+)
 
 ResponseT = TypeVar("ResponseT")
 _ContextT = TypeVar("_ContextT")

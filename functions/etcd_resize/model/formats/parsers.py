@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
-from etcd_resize.model.text import describe_refused_character
+from etcd_resize.model.formats.text import describe_refused_character
 
 Parser: TypeAlias = Callable[[Any], Any]
 

@@ -1,4 +1,4 @@
-"""Keep text from users and from etcd intact on its way to a terminal or a shell. This module does no I/O."""
+"""Keep text from users and from etcd intact on its way to a terminal or a shell."""
 
 from __future__ import annotations
 

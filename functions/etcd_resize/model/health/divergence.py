@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from etcd_resize.model.operation import FunctionOperation
+from etcd_resize.model.formats.operation import FunctionOperation
 
 DivergenceKind = Literal["split", "dropped", "ahead", "stranded"]
 

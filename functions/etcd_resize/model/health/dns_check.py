@@ -1,4 +1,4 @@
-"""Define what the check of the cluster's DNS names observes and remembers. This module does no I/O."""
+"""Define what the check of the cluster's DNS names observes and remembers."""
 
 from __future__ import annotations
 

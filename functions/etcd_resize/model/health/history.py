@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.name_check import NameHistory
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.health.dns_check import NameHistory
 
 PLANNED_RESTARTS_OBJECT_NAME = "planned-restarts.json"
 

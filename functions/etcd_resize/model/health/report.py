@@ -11,9 +11,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
-from etcd_resize.model.divergence import Divergence
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.load import ClientLoad, CpuSample, LiveData
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.membership import (
     ClusterView,
     Member,
@@ -22,7 +21,8 @@ from etcd_resize.model.membership import (
     format_hex_id,
     parse_host,
 )
-from etcd_resize.model.peer_links import PeerLinks
+from etcd_resize.model.probes.load import ClientLoad, CpuSample, LiveData
+from etcd_resize.model.probes.peer_links import PeerLinks
 
 HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
 

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Literal
 
 from etcd_resize.errors import MalformedRecord, Problem
-from etcd_resize.model.serialization import from_dict, to_json
+from etcd_resize.model.formats.serialization import from_dict, to_json
 
 JOB_LOG_MARKER = "etcd_resize_job"
 """The word that precedes a serialized ``JobEvent`` in a log, and by which CloudWatch filters the lines."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NotRequired, TypedDict
 
-from etcd_resize.model.adoption import AdoptionSurvey
-from etcd_resize.model.operation import FunctionOperation, ResponseT
+from etcd_resize.model.formats.operation import FunctionOperation, ResponseT
+from etcd_resize.model.maintenance.adoption import AdoptionSurvey
 
 
 class MaintenanceOperation(FunctionOperation[ResponseT]):

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from etcd_resize.model.member_metrics import find_member_id
-from etcd_resize.model.prometheus import Sample, find_integer, find_samples
+from etcd_resize.model.formats.prometheus import Sample, find_integer, find_samples
+from etcd_resize.model.probes.member_metrics import find_member_id
 
 V2_REQUESTS = "v2"
 """The name under which all requests of the v2 API are counted."""

@@ -9,8 +9,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from etcd_resize.model.load import ClientLoad
-from etcd_resize.model.prometheus import find_integer, find_samples, find_value
+from etcd_resize.model.formats.prometheus import find_integer, find_samples, find_value
+from etcd_resize.model.probes.load import ClientLoad
 
 SLOW_FSYNC_SECONDS = 0.256
 """An fsync that takes longer than this is slow. A healthy volume needs a few milliseconds.

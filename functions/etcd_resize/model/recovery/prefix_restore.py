@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias, TypedDict
 
-from etcd_resize.model.operation import FunctionOperation
+from etcd_resize.model.formats.operation import FunctionOperation
 
 SNAPSHOT_FILE = "snapshot.db"
 """The name of the command's copy of the snapshot in the folder of a run."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.formats.serialization import json_keys
 
 LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE = "auto", "keep", "revoke"
 LEASE_POLICIES = LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TypedDict
 
-from etcd_resize.model.operation import FunctionOperation
-from etcd_resize.model.recovery_preview import LEASES_AUTO, LeaseSummary, RecoveryPreview, RecoverySource
-from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.formats.operation import FunctionOperation
+from etcd_resize.model.formats.serialization import json_keys
+from etcd_resize.model.recovery.preview import LEASES_AUTO, LeaseSummary, RecoveryPreview, RecoverySource
 
 
 class RecoveryReply(TypedDict, total=False):

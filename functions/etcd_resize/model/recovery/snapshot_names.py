@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from itertools import takewhile
 from typing import NamedTuple
 
-from etcd_resize.model.s3_uris import get_file_name
+from etcd_resize.model.formats.s3_uris import get_file_name
 
 _FINAL_PREFIX, _TIME_FORMAT = "last-", "%Y%m%dT%H%M%SZ"
 _SPLIT_PREFIX, _PARTIAL_PREFIX = f"{_FINAL_PREFIX}split-", f"{_FINAL_PREFIX}partial-"

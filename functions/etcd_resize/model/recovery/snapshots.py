@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.formats.serialization import json_keys
 
 
 @json_keys(compact_revision="compacted")

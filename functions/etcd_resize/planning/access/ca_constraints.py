@@ -1,4 +1,4 @@
-"""Decide whether the constraints of a user's CA rule out the members' certificates. This module does no I/O.
+"""Decide whether the constraints of a user's CA rule out the members' certificates.
 
 Only a certain failure counts. The rules are those of RFC 5280, sections 4.2.1.3, 4.2.1.10 and 4.2.1.12, as far as
 OpenSSL in the agent, gRPC in the functions, or etcd itself enforces them.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from etcd_resize.model.text import format_name
+from etcd_resize.model.formats.text import format_name
 
 
 @dataclass(frozen=True)

@@ -12,11 +12,15 @@ from datetime import UTC, datetime
 from itertools import chain, count
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
-from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
+from etcd_resize.model.certificates.client_registry import (
+    SHARED_CLIENT_NAME,
+    ClientRegistry,
+    IssuedCertificate,
+)
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.membership import Member, format_hex_id
 from etcd_resize.model.records import ManagedMember, State
-from etcd_resize.model.text import format_command
-from etcd_resize.planning.users import ROOT, UserAccount, describe_invalid_name
+from etcd_resize.planning.access.users import ROOT, UserAccount, describe_invalid_name
 
 CLIENT_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 """The valid client names. A name is also used as the name of a directory and of an etcd user."""

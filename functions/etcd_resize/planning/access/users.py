@@ -13,9 +13,7 @@ from datetime import datetime, timedelta
 from typing import Any, TypeAlias
 
 from etcd_resize.errors import Refused
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.key_values import encode_key
-from etcd_resize.model.text import (
+from etcd_resize.model.formats.text import (
     QUOTE_CHARACTERS,
     describe_character,
     describe_refused_character,
@@ -23,6 +21,8 @@ from etcd_resize.model.text import (
     format_name,
     protect_operand,
 )
+from etcd_resize.model.probes.key_values import encode_key
+from etcd_resize.model.recovery import snapshot_names
 
 AuthCall: TypeAlias = tuple[str, Mapping[str, Any]]
 

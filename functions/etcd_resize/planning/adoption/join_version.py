@@ -12,7 +12,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.versions import parse_minor_version, parse_version
+from etcd_resize.model.formats.versions import parse_minor_version, parse_version
 
 
 @dataclass(frozen=True)

@@ -1,12 +1,11 @@
-"""Decide whether and how a stack removes the old members of a cluster that it has joined. This module does no I/O."""
+"""Decide whether and how a stack removes the old members of a cluster that it has joined."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.adoption import AdoptionSurvey, ClientTraffic
-from etcd_resize.model.member_activity import MemberActivity
+from etcd_resize.model.maintenance.adoption import AdoptionSurvey, ClientTraffic
 from etcd_resize.model.membership import ClusterView, Member, compute_quorum_size
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
@@ -17,6 +16,7 @@ from etcd_resize.model.plan import (
     Wait,
     WaitUntilStable,
 )
+from etcd_resize.model.probes.member_activity import MemberActivity
 from etcd_resize.model.records import State
 from etcd_resize.planning.rules import (
     Progress,

@@ -1,4 +1,4 @@
-"""Decide whether a stack that is being deleted can leave the cluster that it has joined. This module does no I/O.
+"""Decide whether a stack that is being deleted can leave the cluster that it has joined.
 
 The provider function asks before each removal. The command asks before it deletes anything, because CloudFormation
 deletes the Lambda functions even if they refuse.

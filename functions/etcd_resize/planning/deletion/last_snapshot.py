@@ -1,4 +1,4 @@
-"""Decide whether a deletion may terminate the members, and which data it saves first. This module does no I/O.
+"""Decide whether a deletion may terminate the members, and which data it saves first.
 
 The provider function follows the plan in a Delete event. The command asks for the same plan before it deletes anything.
 """
@@ -9,10 +9,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, Problem
-from etcd_resize.model import snapshot_names
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.records import RecoveryRecord
-from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.text import format_command
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Condition, Quorum, join_names
 from etcd_resize.planning.recovery.data_loss import find_blocking_sources
 from etcd_resize.planning.recovery.plans import rank_recovery_sources, select_candidate_snapshots

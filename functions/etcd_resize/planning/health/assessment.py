@@ -1,4 +1,4 @@
-"""Assess the state of a cluster, for all commands and all automatic actions. This module does no I/O.
+"""Assess the state of a cluster, for all commands and all automatic actions.
 
 etcd, the stored state, the stack and EC2 can each know other members. The assessment joins them into one list, and
 concludes only what the evidence proves. In particular, a member that does not answer the functions may still vote and
@@ -12,8 +12,15 @@ from dataclasses import dataclass
 from enum import StrEnum, auto
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.health.report import (
+    HealthReport,
+    MemberFigures,
+    ReportedMember,
+    StoredMember,
+    build_reported_member,
+)
 from etcd_resize.model.membership import (
     ClusterView,
     Member,
@@ -21,14 +28,7 @@ from etcd_resize.model.membership import (
     compute_quorum_size,
     format_hex_id,
 )
-from etcd_resize.model.peer_links import PeerLinks
-from etcd_resize.model.report import (
-    HealthReport,
-    MemberFigures,
-    ReportedMember,
-    StoredMember,
-    build_reported_member,
-)
+from etcd_resize.model.probes.peer_links import PeerLinks
 
 _KINDS_THAT_STOP_ETCD = frozenset({"crash", "disk", "port", "stopped"})
 

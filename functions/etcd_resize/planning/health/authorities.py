@@ -1,12 +1,12 @@
-"""Warn before a certificate authority expires, and name the step that replaces it. This module does no I/O."""
+"""Warn before a certificate authority expires, and name the step that replaces it."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.certificate_fields import AuthorityExpiry
-from etcd_resize.planning.clients import CERTIFICATE_WARNING_DAYS, DAY_SECONDS, format_date
+from etcd_resize.model.certificates.certificate_fields import AuthorityExpiry
+from etcd_resize.planning.access.clients import CERTIFICATE_WARNING_DAYS, DAY_SECONDS, format_date
 
 CA_CHANGE_HELP = "docs/guides/tls.md#change-the-certificate-authority"
 EXPIRED_CA_HELP = "docs/incidents/expiring-certificate.md#the-certificate-authority-has-expired"

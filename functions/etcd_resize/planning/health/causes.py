@@ -1,4 +1,4 @@
-"""Explain why a member is not healthy, as far as there is evidence. This module does no I/O.
+"""Explain why a member is not healthy, as far as there is evidence.
 
 A cause is a ``Problem`` whose ``member`` is the member's name, and whose text is a clause that does not repeat that
 name. It has no command, because the right command also depends on EC2 and on the other members.
@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from etcd_resize.errors import Problem, ProblemKind, shorten_message
+from etcd_resize.model.formats.text import escape_text, format_command
 from etcd_resize.model.instance_status import (
     FAILED,
     INSTALLING,
@@ -24,8 +25,7 @@ from etcd_resize.model.membership import (
     ProbeFailure,
     format_hex_id,
 )
-from etcd_resize.model.peer_links import PeerLinks
-from etcd_resize.model.text import escape_text, format_command
+from etcd_resize.model.probes.peer_links import PeerLinks
 from etcd_resize.planning.health.evidence import (
     DISK_HELP,
     MEMORY_REMEDY,

@@ -1,4 +1,4 @@
-"""Compare each member with the stack's records and with the other members. This module does no I/O.
+"""Compare each member with the stack's records and with the other members.
 
 A member that was restored, wiped or forced by hand can answer as convincingly as any other. The comparison therefore
 believes no member by itself. It reports each difference under the name of its member, and never merges any data.
@@ -16,8 +16,8 @@ from functools import cached_property
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.divergence import Divergence, DivergenceKind
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.health.divergence import Divergence, DivergenceKind
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import (
     PEER_PORT,
@@ -31,7 +31,7 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.records import ManagedMember, State
-from etcd_resize.model.text import format_command
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.recovery.sources import find_current_members
 
 SPLIT_HELP = "docs/incidents/split-brain.md"

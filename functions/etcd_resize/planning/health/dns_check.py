@@ -1,4 +1,4 @@
-"""Judge whether a new client can connect by the cluster's DNS names. This module does no I/O.
+"""Judge whether a new client can connect by the cluster's DNS names.
 
 A name serves a new client if it resolves in the VPC to a member whose certificate is valid for that name. The verdict
 follows only from what was observed, so it is the same for every cause. It says nothing about the health of a member.
@@ -10,15 +10,15 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem
-from etcd_resize.model.certificate_fields import find_uncovered_names, parse_certificate_expiry
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.certificates.certificate_fields import find_uncovered_names, parse_certificate_expiry
 from etcd_resize.model.dns import DnsRecord, get_record_key, get_record_values
+from etcd_resize.model.health.dns_check import ListedName, NameHistory, NameLookup
 from etcd_resize.model.membership import Identity, is_ip_address, parse_host
-from etcd_resize.model.name_check import ListedName, NameHistory, NameLookup
 from etcd_resize.model.records import State
 from etcd_resize.model.replacement import OPPOSITE_MARKER
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.changes import is_change_running
-from etcd_resize.planning.dns import DNS_TTL_SECONDS, PROPAGATION_SECONDS
+from etcd_resize.planning.network.dns import DNS_TTL_SECONDS, PROPAGATION_SECONDS
 
 SETTLING_SECONDS = PROPAGATION_SECONDS + DNS_TTL_SECONDS
 """How long it takes until the VPC's resolver returns a changed record."""

@@ -1,11 +1,11 @@
-"""Decide from the logged events of a scheduled job whether its last run has failed. This module does no I/O."""
+"""Decide from the logged events of a scheduled job whether its last run has failed."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.jobs import JobEvent, JobFailure
+from etcd_resize.model.maintenance.jobs import JobEvent, JobFailure
 
 MAX_RUN_SECONDS = 960.0
 """Lambda's maximum run time, plus a minute for the delivery of the log."""

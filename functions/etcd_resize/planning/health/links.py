@@ -1,4 +1,4 @@
-"""Work out which members can reach each other, and whether their links allow a quorum. This module does no I/O.
+"""Work out which members can reach each other, and whether their links allow a quorum.
 
 There are three kinds of evidence. Each member lists its connected peers, which reveals a connection that was
 refused or reset. A firewall that drops packets leaves that list unchanged, but shows in the bytes that a member
@@ -14,7 +14,6 @@ from dataclasses import replace
 from itertools import permutations
 
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     PEER_PORT,
     ClusterExamination,
@@ -22,7 +21,8 @@ from etcd_resize.model.membership import (
     Identity,
     format_hex_id,
 )
-from etcd_resize.model.peer_links import PeerLinks
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.peer_links import PeerLinks
 
 SILENCE_SECONDS = 2.5
 """A working link is never silent for this long, because etcd sends a keep-alive message every 1.7 seconds."""

@@ -1,11 +1,11 @@
-"""Decide whether measurements show that a cluster suffers from its load. This module does no I/O."""
+"""Decide whether measurements show that a cluster suffers from its load."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.load import ClientLoad, CpuSample, LiveData
+from etcd_resize.model.probes.load import ClientLoad, CpuSample, LiveData
 
 STARVED_WAIT_PERCENT = 60
 """A member is starved if it cannot get a CPU for this share of the time."""

@@ -1,4 +1,4 @@
-"""Tell the members that are slow from those that only wait for a slow leader. This module does no I/O.
+"""Tell the members that are slow from those that only wait for a slow leader.
 
 Every read and write on a follower involves the leader. A fault of the leader therefore shows on the followers, too,
 and sometimes only there.

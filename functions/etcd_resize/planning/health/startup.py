@@ -1,4 +1,4 @@
-"""Decide whether a member may still be starting. This module does no I/O.
+"""Decide whether a member may still be starting.
 
 etcd reads its whole database before it answers, which can take many minutes, and a restart makes it begin again.
 Nothing therefore restarts, replaces or gives up a starting member, unless a user names it. This rule only makes its
@@ -12,10 +12,10 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from etcd_resize.errors import Problem
+from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.instance_status import READY, RESTORING_PREFIX, InstanceStatus
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.plan import Wait
-from etcd_resize.model.report import HealthReport
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Assessment,

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from etcd_resize.model.health_history import HealthHistory, MemberHistory, PlannedRestarts
-from etcd_resize.model.member_metrics import MemberMetrics
-from etcd_resize.model.peer_links import PeerLinks
+from etcd_resize.model.health.history import HealthHistory, MemberHistory, PlannedRestarts
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.peer_links import PeerLinks
 
 DROPOUT_WINDOW_SECONDS = 1800.0
 """How long the history remembers that a member has dropped out."""

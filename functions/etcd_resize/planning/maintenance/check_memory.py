@@ -1,6 +1,6 @@
 """Compute etcdutl's memory limit in the snapshot check, and recommend more memory if the check runs out.
 
-All sizes are in Lambda's megabytes, which have 2**20 bytes. This module does no I/O.
+All sizes are in Lambda's megabytes, which have 2**20 bytes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Plan the maintenance between resizes: snapshots, defragmentation and CA rotation. This module does no I/O."""
+"""Plan the maintenance between resizes: snapshots, defragmentation and CA rotation."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from etcd_resize.etcd import releases
-from etcd_resize.model import snapshot_names
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import ClusterView, Health, Member
@@ -22,7 +21,8 @@ from etcd_resize.model.plan import (
     Wait,
     WaitUntilStable,
 )
-from etcd_resize.model.snapshots import KeyspaceSummary
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,

@@ -1,4 +1,4 @@
-"""Decide whose etcd logs are saved before their instances are deleted. This module does no I/O."""
+"""Decide whose etcd logs are saved before their instances are deleted."""
 
 from __future__ import annotations
 

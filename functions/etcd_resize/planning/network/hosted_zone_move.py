@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from etcd_resize.errors import Problem
 from etcd_resize.model.dns import DnsRecord, MemberNames, ZoneSummary, get_record_key
 from etcd_resize.model.replacement import OPPOSITE_MARKER
-from etcd_resize.planning.dns import build_dns_records
+from etcd_resize.planning.network.dns import build_dns_records
 
 MAX_LABEL_LENGTH = 63
 

@@ -1,4 +1,4 @@
-"""Decide how a stack's subnets reach S3, and plan the gateway endpoint that stacks share. This module does no I/O."""
+"""Decide how a stack's subnets reach S3, and plan the gateway endpoint that stacks share."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.stack_description import StackDescription, parse_stack_name
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize.model.text import format_command
+from etcd_resize.model.aws.stack_description import StackDescription, parse_stack_name
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.text import format_command
 
 Ec2Description: TypeAlias = Mapping[str, Any]
 

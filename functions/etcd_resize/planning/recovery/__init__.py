@@ -5,6 +5,7 @@
 - ``sources``: decide whose data is usable, lost or unknown.
 - ``data_loss``: decide whether an operation may go on without some data.
 - ``snapshot_lineage``: decide which snapshots a recovery has made obsolete.
+- ``fencing``: decide which instances of the old cluster may be left running.
 - ``staging``: decide which member builds the new data of a restore while etcd still serves.
 - ``durations``: estimate how long the steps of a restore take.
 - ``leases``: decide which leases a restore revokes.

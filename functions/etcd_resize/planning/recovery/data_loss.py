@@ -20,8 +20,8 @@ from etcd_resize.errors import (
     Unreached,
     UnusableSource,
 )
-from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.text import format_command
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.recovery.preview import RecoverySource
 
 REPEAT_ADVICE = "Once that call works, run this command again"
 EXPIRED_SNAPSHOT_ADVICE = (

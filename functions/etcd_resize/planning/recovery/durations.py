@@ -1,11 +1,11 @@
-"""Estimate how long the steps of a restore take on AWS. This module does no I/O.
+"""Estimate how long the steps of a restore take on AWS.
 
 Nothing has been measured on AWS. The figures are those of the playground, doubled for the network and the volumes.
 """
 
 from __future__ import annotations
 
-from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.recovery.preview import LeaseSummary
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.patroni import get_demotion_wait
 from etcd_resize.planning.recovery.phases import Observation

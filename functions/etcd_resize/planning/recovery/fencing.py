@@ -1,4 +1,4 @@
-"""Decide about the instances that a recovery leaves behind, because EC2 cannot stop them. This module does no I/O.
+"""Decide about the instances that a recovery leaves behind, because EC2 cannot stop them.
 
 Such an instance may still run a member of the old cluster. A security group does not fence it, because a change of
 the rules does not end connections that exist, and may not reach a zone that has failed. Too few of them cannot accept
@@ -13,7 +13,7 @@ from dataclasses import replace
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import DesiredMember, compute_quorum_size
 from etcd_resize.model.records import RecoveryRecord, State
-from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 
 ABANDONED_TAG = "etcd-resize:abandoned"

@@ -1,18 +1,18 @@
-"""Decide which leases a restore revokes, and count them by key prefix. This module does no I/O."""
+"""Decide which leases a restore revokes, and count them by key prefix."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
 
-from etcd_resize.model.recovery_preview import (
+from etcd_resize.model.formats.text import escape_text
+from etcd_resize.model.recovery.preview import (
     LEASES_AUTO,
     LEASES_REVOKE,
     MAX_LOCK_TTL_SECONDS,
     PrefixLeaseCount,
 )
-from etcd_resize.model.text import escape_text
-from etcd_resize.planning.users import get_key_prefix
+from etcd_resize.planning.access.users import get_key_prefix
 
 MAX_NAME_BYTES = 200
 """How many bytes of a key or of a user name are shown."""

@@ -1,4 +1,4 @@
-"""Recognize Patroni's keys, and plan how a recovery changes them. This module does no I/O.
+"""Recognize Patroni's keys, and plan how a recovery changes them.
 
 A recovery takes etcd back in time, but not PostgreSQL. Patroni would then follow an outdated leader lock, or hold a
 leader race while the rightful primary restarts, and an outdated replica would take over. A paused Patroni promotes
@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.patroni import PatroniCluster
-from etcd_resize.model.recovery_preview import LeaseSummary
-from etcd_resize.model.text import format_name
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.model.recovery.patroni import PatroniCluster
+from etcd_resize.model.recovery.preview import LeaseSummary
 
 MARKER_KEY_NAMES = "initialize", "config"
 """Every Patroni cluster has both of these keys under its prefix, without a lease."""

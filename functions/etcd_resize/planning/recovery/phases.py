@@ -6,7 +6,7 @@ The phases follow each other like this, and ``docs/contributing/design.md`` has 
 
 The point of no return is the moment at which a member may have started the new cluster. Before it, a recovery can be
 undone through the phase ``resuming``. The ``enter_*`` functions are the only ones that compute the stored state of a
-new phase, except for ``State.with_cluster_id``. This module does no I/O.
+new phase, except for ``State.with_cluster_id``.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from etcd_resize.model.records import (
     RecoveryRecord,
     State,
 )
-from etcd_resize.model.recovery_preview import LeaseSummary, RecoverySource
-from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.recovery.preview import LeaseSummary, RecoverySource
+from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.health.startup import PendingStart, is_first_member_merely_slow
 from etcd_resize.planning.recovery.fencing import find_unstopped_instances

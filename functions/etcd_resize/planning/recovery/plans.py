@@ -1,4 +1,4 @@
-"""Plan a recovery: how to stop the members, and which data is the newest. This module does no I/O."""
+"""Plan a recovery: how to stop the members, and which data is the newest."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Refused
-from etcd_resize.model import snapshot_names
 from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
 from etcd_resize.model.plan import Plan, Refuse, Step, StopEtcd, Wait
 from etcd_resize.model.records import ManagedMember, RecoveryRecord
-from etcd_resize.model.recovery_preview import RecoverySource
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.recovery.snapshot_lineage import Lineage, classify_snapshot
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,

@@ -8,17 +8,17 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.model.key_values import GuardedWrite, LiveKey
+from etcd_resize.model.formats.text import format_name
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
     ClusterView,
 )
-from etcd_resize.model.prefix_restore import Batch, KeyCategory, KeyTally
-from etcd_resize.model.text import format_name
+from etcd_resize.model.probes.key_values import GuardedWrite, LiveKey
+from etcd_resize.model.recovery.prefix_restore import Batch, KeyCategory, KeyTally
+from etcd_resize.planning.access.users import RESERVED_PREFIX
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.leases import MAX_NAME_BYTES, format_printable
 from etcd_resize.planning.rules import plan_refusal_if_corrupt, plan_wait_if_no_quorum
-from etcd_resize.planning.users import RESERVED_PREFIX
 
 MAX_NAMES = 5
 """The number of keys that a tally names, unless it has to name all."""

@@ -1,4 +1,4 @@
-"""Decide which snapshots a recovery has made obsolete, for a repair and for a deletion. This module does no I/O."""
+"""Decide which snapshots a recovery has made obsolete, for a repair and for a deletion."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from enum import Enum, auto
 
-from etcd_resize.model import snapshot_names
 from etcd_resize.model.records import RecoveryRecord
+from etcd_resize.model.recovery import snapshot_names
 
 
 class Lineage(Enum):

@@ -1,7 +1,7 @@
 """Decide whose data a repair can use, and whether a rebuild can help.
 
 A member's data is usable, known to be lost, or unknown. Only evidence makes it lost: EC2 has terminated the instance,
-the agent finds no data, or the database is damaged. This module does no I/O.
+the agent finds no data, or the database is damaged.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.instance_status import READY, UNKNOWN, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
-from etcd_resize.model.recovery_preview import RecoverySource
+from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.health.evidence import is_disk_full
 from etcd_resize.planning.health.links import NETWORK_REMEDY
 from etcd_resize.planning.recovery.plans import SurvivingMembers

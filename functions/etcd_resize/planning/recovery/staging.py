@@ -1,4 +1,4 @@
-"""Decide which member builds the new data of a restore while etcd still serves. This module does no I/O.
+"""Decide which member builds the new data of a restore while etcd still serves.
 
 Staging only saves time. It changes neither the stored state nor a member's data, and a member without matching staged
 data builds it after the stop.

@@ -1,4 +1,4 @@
-"""Decide when the stack restarts or replaces a dead member. This module does no I/O.
+"""Decide when the stack restarts or replaces a dead member.
 
 To heal a dead member, its instance is first started or rebooted once, because it still has the data. If that does
 not help in time, the stack updates itself to replace the member, with the checks and the rollback of any other
@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.instances import TERMINATED, Ec2Status
+from etcd_resize.model.aws.instances import TERMINATED, Ec2Status
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import (
     Plan,
@@ -23,7 +24,6 @@ from etcd_resize.model.plan import (
     Wait,
 )
 from etcd_resize.model.replacement import Outage, Outages
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.health.assessment import Assessment
 from etcd_resize.planning.health.startup import find_pending_start
 from etcd_resize.planning.replacement.self_update import (

@@ -1,4 +1,4 @@
-"""Decide which members a stack update replaces. This module does no I/O.
+"""Decide which members a stack update replaces.
 
 The nested stack of each member has a replacement marker, ``blue`` or ``green``, and replaces the member when the
 marker changes. Users request a replacement by changing ``Members`` or ``Replace1`` to ``Replace7``. The stack

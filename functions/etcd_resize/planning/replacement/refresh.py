@@ -1,4 +1,4 @@
-"""Decide when the stack replaces members that have an old image or etcd release. This module does no I/O.
+"""Decide when the stack replaces members that have an old image or etcd release.
 
 A refresh is an update that replaces all members, and changes nothing but their markers. CloudFormation resolves the
 image's SSM parameter again, even though the stack parameter keeps its value
@@ -14,7 +14,9 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import REPLACE_ALL_COMMAND
 from etcd_resize.etcd import releases
-from etcd_resize.model.divergence import Divergence
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.formats.versions import parse_version
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import (
     Plan,
@@ -23,8 +25,6 @@ from etcd_resize.model.plan import (
 )
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.model.replacement import RefreshRecord
-from etcd_resize.model.stack_description import StackDescription
-from etcd_resize.model.versions import parse_version
 from etcd_resize.planning.replacement.self_update import (
     REFRESH_PARAMETER,
     WAIT_FOR_KEY,

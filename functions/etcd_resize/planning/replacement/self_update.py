@@ -1,16 +1,16 @@
-"""Decide whether the stack can update itself to replace members. This module does no I/O."""
+"""Decide whether the stack can update itself to replace members."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.divergence import Divergence
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.aws.stack_status import Phase
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.plan import (
     Wait,
 )
-from etcd_resize.model.stack_description import StackDescription
-from etcd_resize.model.stack_status import Phase
 
 DIVERGED_CAUSE = "diverged"
 """The cause of a wait for a decision about the data of diverged members."""

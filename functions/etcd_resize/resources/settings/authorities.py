@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from etcd_resize.certificates import importing
-from etcd_resize.engine import ca_import
+from etcd_resize.engine.adoption import ca_import
 from etcd_resize.engine.stack import (
     ManagedStack,
 )

@@ -19,7 +19,7 @@ from etcd_resize.engine.stack import (
 from etcd_resize.errors import REPLACE_ALL_COMMAND, InvalidRequest, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
-from etcd_resize.model.instances import ImageDescription
+from etcd_resize.model.aws.instances import ImageDescription
 from etcd_resize.model.records import (
     StoredSettings,
 )

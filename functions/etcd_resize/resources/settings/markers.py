@@ -8,10 +8,10 @@ from etcd_resize.cloudformation.request import Request, Settings
 from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.errors import Refused
+from etcd_resize.model.aws.stack_description import StackDescription, is_nested_stack, parse_stack_name
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.records import StoredSettings
 from etcd_resize.model.replacement import ReplacementMarkers
-from etcd_resize.model.stack_description import StackDescription, is_nested_stack, parse_stack_name
-from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.replacement.markers import (
     compute_initial_markers,
     compute_next_markers,

@@ -8,11 +8,11 @@ from etcd_resize.cloudformation.request import Request, Settings
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
-from etcd_resize.model.instances import ImageDescription
+from etcd_resize.model.aws.instances import ImageDescription
+from etcd_resize.model.aws.stack_description import parse_stack_name
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.formats.versions import parse_release_number
 from etcd_resize.model.records import State, StoredSettings
-from etcd_resize.model.stack_description import parse_stack_name
-from etcd_resize.model.text import format_command
-from etcd_resize.model.versions import parse_release_number
 from etcd_resize.planning.rules import (
     RESTORE_FROM_OFF,
     find_restore_uri_of_failed_stack,

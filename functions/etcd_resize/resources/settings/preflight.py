@@ -10,7 +10,7 @@ from etcd_resize.cloudformation.member_spec import (
     collect_user_configuration,
 )
 from etcd_resize.cloudformation.request import changes_settings, parse_setting
-from etcd_resize.engine import existing_cluster, ownership
+from etcd_resize.engine.adoption import existing_cluster, ownership
 from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.stack import (
@@ -26,8 +26,8 @@ from etcd_resize.model.records import (
     StoredSettings,
 )
 from etcd_resize.planning import v2_api
-from etcd_resize.planning.advertised_urls import collect_dns_names
 from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
+from etcd_resize.planning.network.advertised_urls import collect_dns_names
 from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,

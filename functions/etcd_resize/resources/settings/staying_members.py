@@ -9,13 +9,13 @@ from dataclasses import replace
 from etcd_resize.engine.admission import POLL_INTERVAL_SECONDS
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS, StackDescription
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.health.report import MemberFigures, StoredMember
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import Refuse, Wait
 from etcd_resize.model.records import State, StoredSettings
-from etcd_resize.model.report import MemberFigures, StoredMember
-from etcd_resize.model.stack_description import STALE_STATUS_SECONDS, StackDescription
-from etcd_resize.model.stack_status import StackStatus
 from etcd_resize.planning.health.assessment import assess_cluster, assess_view
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
 from etcd_resize.planning.rules import find_resize_blocker

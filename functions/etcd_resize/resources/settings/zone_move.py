@@ -19,9 +19,9 @@ from etcd_resize.errors import RETRY_LATER_REMEDY, Problem, Refused, Retryable
 from etcd_resize.model.dns import DnsRecord, MemberNames, ZoneSummary, normalize_name
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Wait
 from etcd_resize.model.records import State
-from etcd_resize.planning import zone_move
-from etcd_resize.planning.dns import DNS_TTL_SECONDS, PROPAGATION_TIMEOUT_SECONDS
-from etcd_resize.planning.zone_move import ZoneMove
+from etcd_resize.planning.network import hosted_zone_move
+from etcd_resize.planning.network.dns import DNS_TTL_SECONDS, PROPAGATION_TIMEOUT_SECONDS
+from etcd_resize.planning.network.hosted_zone_move import ZoneMove
 from etcd_resize.resources.settings.permissions import retry_until_permitted
 
 PROBE_LABEL_PREFIX = "etcd-resize-probe-"
@@ -52,7 +52,7 @@ def check_zone_move(stack: ManagedStack, state: State) -> str:
         # Route 53 itself refuses a domain outside the zone, when the names are published.
         if move.is_proven_by_association or not move.target.contains(domain):
             return ""
-        problem = zone_move.find_competing_zone_problem(move)
+        problem = hosted_zone_move.find_competing_zone_problem(move)
         if move.old_zone_id and not problem:
             problem = _probe_target_zone(stack.services, move, min(state.addresses))
         elif move.old_zone_id and not move.foreign_names:
@@ -73,7 +73,7 @@ def check_zone_move(stack: ManagedStack, state: State) -> str:
         )
     if problem and move.old_zone_id:
         raise Refused.from_problem(problem)
-    return str(problem or zone_move.format_association_warning(move))
+    return str(problem or hosted_zone_move.format_association_warning(move))
 
 
 def _observe_move(stack: ManagedStack, state: State, previous_id: str, target_id: str) -> ZoneMove:
@@ -101,7 +101,7 @@ def _observe_move(stack: ManagedStack, state: State, previous_id: str, target_id
     if previous_id or old_id == target_id:  # The stack cannot delete its zone while the names are in it.
         return replace(move, old_zone_id=old_id)
     members = [MemberNames(old_id, domain, managed.name, "", "") for managed in state.members]
-    foreign_names = zone_move.list_foreign_names(
+    foreign_names = hosted_zone_move.list_foreign_names(
         records, [*members, *state.dns_names], tls=stack.settings.tls_settings is not None
     )
     return replace(move, old_zone_id=old_id, own_zone_id=old_id, foreign_names=tuple(foreign_names))
@@ -121,7 +121,7 @@ def _probe_target_zone(services: Services, move: ZoneMove, address: str) -> Prob
 
     Its name is new each time, because resolvers cache a miss. Raises Refused or Retryable if the result is unknown.
     """
-    if not (name := zone_move.choose_probe_name(move, PROBE_LABEL_PREFIX + token_hex(4))):
+    if not (name := hosted_zone_move.choose_probe_name(move, PROBE_LABEL_PREFIX + token_hex(4))):
         raise Refused("the stack's own zone has the same name, so no lookup can test it", remedy="")
     logger.info("%scheck the zone: %s", PLAN_LOG_PREFIX, Wait("probe", f"Route 53 is publishing {name}"))
     zone, clock = services.open_hosted_zone(move.target.id), services.clock
@@ -142,7 +142,7 @@ def _probe_target_zone(services: Services, move: ZoneMove, address: str) -> Prob
             if not _can_resolve(services, move.domain):
                 raise Refused("the VPC has resolved neither a new record in it nor the old names", remedy="")
             clock.sleep(PROBE_INTERVAL_SECONDS)
-        return zone_move.build_unused_zone_problem(move)
+        return hosted_zone_move.build_unused_zone_problem(move)
     finally:
         try:
             retry_until_permitted(services, lambda: zone.change_records(deletions=[record]), Refused)

@@ -11,15 +11,15 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stack_failures import (
+from etcd_resize_cli.cloud.cloudformation.stack_failures import (
     UPDATE_CANCELLED_MESSAGE,
     StackFailure,
     find_last_failures,
     has_operation_after_failures,
 )
-from etcd_resize_cli.deployment import failure_report
-from etcd_resize_cli.deployment.failure_report import explain_cancelled_update, format_failures
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment.messages import failure_report
+from etcd_resize_cli.deployment.messages.failure_report import explain_cancelled_update, format_failures
 from scripts.why import format_failure_lines
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services.stacks import STACK_TYPE

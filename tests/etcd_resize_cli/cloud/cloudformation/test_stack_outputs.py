@@ -8,13 +8,13 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.model.dns import MemberNames
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import ManagedMember, State
-from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli.cloud import stacks
-from etcd_resize_cli.diagnosis import member_logs
+from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.diagnosis.output import member_logs
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.cluster_connection import ClusterConnection
+from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, build_error
 from tests.support.account.services.ec2 import InstanceRecord

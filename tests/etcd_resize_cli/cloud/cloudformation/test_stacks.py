@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize_cli.access import connection
-from etcd_resize_cli.cloud import stacks
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import get_stack
+from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.clusters import create_account
 from tests.support.account.services import ACCESS_DENIED, Document

@@ -6,13 +6,14 @@ from datetime import UTC, datetime
 
 import pytest
 
-from etcd_resize_cli.cloud import networks, stack_failures, stacks
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment.failure_report import suggest_deleting_leftover_bucket
+from etcd_resize_cli.cloud.cloudformation import stack_failures, stacks
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment.messages.failure_report import suggest_deleting_leftover_bucket
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import state_repair
+from etcd_resize_cli.repair.state import state_repair
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import Document
 

@@ -12,17 +12,17 @@ import pytest
 
 from etcd_resize.handlers import maintenance
 from etcd_resize.maintenance import client_certificates
-from etcd_resize.model import certificate_operations as certificates
-from etcd_resize.model import maintenance_operations as upkeep
-from etcd_resize.model.divergence import IsolationRequest
-from etcd_resize.model.operation import FunctionOperation
-from etcd_resize.model.prefix_restore import PrefixRestoreRequest
-from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.model.serialization import from_dict, map_fields_to_json_keys, to_dict
-from etcd_resize_cli.cloud.invocations import send_request
+from etcd_resize.model.certificates import certificate_operations as certificates
+from etcd_resize.model.formats.operation import FunctionOperation
+from etcd_resize.model.formats.serialization import from_dict, map_fields_to_json_keys, to_dict
+from etcd_resize.model.health.divergence import IsolationRequest
+from etcd_resize.model.maintenance import maintenance_operations as upkeep
+from etcd_resize.model.recovery.prefix_restore import PrefixRestoreRequest
+from etcd_resize.model.recovery.request import RecoveryRequest
+from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.fake_account import FakeAccount
-from tests.support.fakes.described_stack import STACK
+from tests.support.fakes.builders.described_stack import STACK
 
 CLIENT = {"stack": "s", "name": "orders"}
 CERTIFICATE = {

@@ -10,8 +10,9 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize_cli.cloud import image_parameter, resource_inventory
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud import resource_inventory
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.ec2 import image_parameter
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair

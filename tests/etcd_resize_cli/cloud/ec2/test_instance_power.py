@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from botocore.exceptions import ClientError, WaiterError
 
-from etcd_resize_cli.cloud import instance_power, power_failures
+from etcd_resize_cli.cloud.ec2 import instance_power, power_failures
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import build_error

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support.fakes.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.stacks.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
 
 SCENARIOS_WITHOUT_LEGACY_ADVICE = {
     "peer URL",

@@ -9,10 +9,10 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
-from etcd_resize.planning.dns import RecordChanges, build_dns_records
-from etcd_resize_cli.cloud import dns_records
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize.model.health.report import HealthReport, ReportedMember, StoredMember
+from etcd_resize.planning.network.dns import RecordChanges, build_dns_records
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.network import dns_records
 from etcd_resize_cli.repair import workflow
 from tests.support.account.fake_account import FakeAccount
 

@@ -8,8 +8,8 @@ import pytest
 
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import connection
-from etcd_resize_cli.cloud.endpoints import CHANGING_ADDRESSES_WARNING, describe_address_endpoints
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.network.endpoints import CHANGING_ADDRESSES_WARNING, describe_address_endpoints
 
 ADDRESSES = "https://10.0.0.1:2379,https://10.0.0.2:2379"
 NAMES = "https://etcd-1.etcd.internal:2379,https://10-0-0-2.etcd.internal:2379"
@@ -67,7 +67,7 @@ def test_subcommand_warns_once_on_stderr_if_it_prints_addresses(
         f"etcd_resize_cli.subcommands.{command.split(maxsplit=1)[0]}.get_cluster_stack", lambda *_: stack
     )
     monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
-    monkeypatch.setattr("etcd_resize_cli.cloud.invocations.invoke_function", lambda *_: response)
+    monkeypatch.setattr("etcd_resize_cli.cloud.functions.invocations.invoke_function", lambda *_: response)
     assert main(command.split()) == 0
     printed = capsys.readouterr()
     assert printed.err.count(CHANGING_ADDRESSES_WARNING) == warnings

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.planning.vpc import ROUTE_TABLES_TAG
+from etcd_resize.planning.network.vpc import ROUTE_TABLES_TAG
 from etcd_resize_cli import __main__ as command
-from etcd_resize_cli.cloud.stacks import get_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.catalog import SAM_ABORT_ARGUMENT

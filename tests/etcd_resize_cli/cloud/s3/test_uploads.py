@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.uploads import NESTED_TEMPLATE_NAMES, upload_release, upload_template
+from etcd_resize_cli.cloud.s3.uploads import NESTED_TEMPLATE_NAMES, upload_release, upload_template
+from etcd_resize_cli.cloud.session import denials
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCOUNT_ID, build_error
 

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.session.account import Account
 
 
 def test_lambda_connection_sends_keepalives_before_nat_gateway_timeout(

@@ -8,14 +8,15 @@ from collections.abc import Iterator
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError, EndpointConnectionError
 
-from etcd_resize.model.maintenance_operations import CreateSnapshot
-from etcd_resize_cli.cloud import instance_power, invocations
-from etcd_resize_cli.cloud.account import Account
+from etcd_resize.model.maintenance.maintenance_operations import CreateSnapshot
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, describe_stack
+from etcd_resize_cli.cloud.ec2 import instance_power
+from etcd_resize_cli.cloud.functions import invocations
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
-from etcd_resize_cli.cloud.stacks import Stack, describe_stack
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.clusters import create_account
-from tests.support.fakes.scripted_aws import (
+from tests.support.fakes.services.scripted_aws import (
     Response,
     ScriptedAws,
     build_error,

@@ -14,13 +14,13 @@ from botocore.awsrequest import AWSResponse
 from urllib3 import HTTPResponse
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.jobs import Job, JobEvent, format_job_event
-from etcd_resize_cli.cloud import denials, rate_limits
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.job_logs import JOB_FUNCTIONS, fetch_job_failures
-from etcd_resize_cli.cloud.rate_limits import RateLimiter
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.diagnosis.cluster_list import MAX_THREADS
+from etcd_resize.model.maintenance.jobs import Job, JobEvent, format_job_event
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.job_logs import JOB_FUNCTIONS, fetch_job_failures
+from etcd_resize_cli.cloud.session import denials, rate_limits
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.rate_limits import RateLimiter
+from etcd_resize_cli.diagnosis.output.cluster_list import MAX_THREADS
 from tests.support.fakes.clock import FakeClock
 
 HOURS_SINCE_LAST_RUN = {Job.SNAPSHOT: 0.5, Job.SNAPSHOT_CHECK: 12, Job.RENEWAL: 0.5}

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from etcd_resize_cli.cloud.roles import ServiceRole
-from etcd_resize_cli.deployment import kms_keys
+from etcd_resize_cli.cloud.iam.roles import ServiceRole
+from etcd_resize_cli.deployment.checks import kms_keys
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.fake_account import REGION, FakeAccount

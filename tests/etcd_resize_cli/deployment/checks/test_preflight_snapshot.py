@@ -6,13 +6,13 @@ import gzip
 
 import pytest
 
-from etcd_resize.model.s3_uris import parse_s3_uri
-from etcd_resize_cli.deployment.preflight import run_preflight_checks
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize_cli.deployment.checks.preflight import run_preflight_checks
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
-from tests.support.fakes.restore_source import SNAPSHOT_URI
-from tests.support.fakes.snapshots import PAGE_BYTES, build_snapshot
+from tests.support.fakes.builders.snapshots import PAGE_BYTES, build_snapshot
+from tests.support.fakes.services.restore_source import SNAPSHOT_URI
 
 
 def check_file(content: bytes, uri: str = SNAPSHOT_URI, *, is_new_stack: bool = True) -> int:

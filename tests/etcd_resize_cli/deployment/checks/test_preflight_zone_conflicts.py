@@ -6,9 +6,9 @@ import pytest
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.dns import DnsRecord, MemberNames
-from etcd_resize.planning.dns import build_dns_records
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.deployment import preflight
+from etcd_resize.planning.network.dns import build_dns_records
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.fake_account import FakeAccount
 

@@ -11,11 +11,9 @@ from rich.console import Console
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize_cli import __main__ as command
-from etcd_resize_cli.cloud.stacks import get_stack
-from etcd_resize_cli.deployment import (
-    preflight,
-    release_template,
-)
+from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
+from etcd_resize_cli.deployment import release_template
+from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import operations
 from etcd_resize_cli.repair.lost_members import LostMembers
@@ -24,7 +22,7 @@ from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, Document, build_error
 from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.terminal import CommandFailedError
-from tests.support.fakes.health_reports import build_health_report, build_member
+from tests.support.fakes.builders.health_reports import build_health_report, build_member
 
 NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain": "off"}
 NETWORK_WORDS = " ".join(f"{name}={value}" for name, value in NETWORK.items())

@@ -10,13 +10,14 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.etcd import releases
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud.report_parser import parse_report
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import replacement, upgrade_checks
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
+from etcd_resize_cli.deployment import replacement
+from etcd_resize_cli.deployment.checks import upgrade_checks
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import upgrade as upgrade_command
 from tests.support.account.fake_account import FakeAccount
-from tests.support.fakes.health_reports import build_health_report, build_member, build_problems
+from tests.support.fakes.builders.health_reports import build_health_report, build_member, build_problems
 
 CHECKSUMS = {"amd64": "a" * 64, "arm64": "b" * 64}
 CHECKSUMS_URL = "https://github.com/etcd-io/etcd/releases/download/v3.7.99/SHA256SUMS"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize.model.replacement import AutomaticReplacement
 from etcd_resize.model.specs import ADVERTISED_NAME
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment.risks import (
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.deployment.messages.risks import (
     describe_discovery_risk,
     describe_risks,
     describe_type_risk,

@@ -13,12 +13,16 @@ import yaml
 from rich.console import Console
 
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud import roles
-from etcd_resize_cli.cloud.roles import ServiceRole
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import role_stacks, service_roles
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.iam.roles import ServiceRole
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.service_roles import RoleChoice, choose_service_role, format_no_role_warning
+from etcd_resize_cli.deployment.roles import role_stacks, service_roles
+from etcd_resize_cli.deployment.roles.service_roles import (
+    RoleChoice,
+    choose_service_role,
+    format_no_role_warning,
+)
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.templates import TemplateLoader
 from tests.support.account.fake_account import FakeAccount

@@ -10,26 +10,26 @@ from unittest.mock import Mock
 import pytest
 from rich.console import Console
 
-from etcd_resize.model.recovery_preview import RecoveryPreview
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.recovery.preview import RecoveryPreview
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.report_parser import parse_report
-from etcd_resize_cli.cloud.roles import OUTDATED_ROLE_PROBLEM
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
+from etcd_resize_cli.cloud.iam.roles import OUTDATED_ROLE_PROBLEM
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
-from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.diagnosis.findings import choose_next_command
-from etcd_resize_cli.diagnosis.outdated_role import find_outdated_role_problem
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
+from etcd_resize_cli.diagnosis.remedies.outdated_role import find_outdated_role_problem
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, Document
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
 
 IAM = "arn:aws:iam::000000000000"
 ROLE, OWN_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/deployer"

@@ -11,13 +11,15 @@ import pytest
 
 from etcd_resize_cli import prompt
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.cloud import roles, uploads
-from etcd_resize_cli.cloud.role_prefixes import find_prefix_error
-from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import role_stacks, service_roles, terraform
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.iam.role_prefixes import find_prefix_error
+from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.deployment import terraform
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.diagnosis.advice import look_up_remedy
-from etcd_resize_cli.diagnosis.outdated_role import find_outdated_role_problem
+from etcd_resize_cli.deployment.roles import role_stacks, service_roles
+from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy
+from etcd_resize_cli.diagnosis.remedies.outdated_role import find_outdated_role_problem
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import restore, role
 from etcd_resize_cli.subcommands.inputs import read_global_options

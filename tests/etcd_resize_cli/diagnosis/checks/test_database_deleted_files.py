@@ -10,12 +10,12 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.planning.restarts import RestartRefusal, plan_next_restart
+from etcd_resize.planning.maintenance.restarts import RestartRefusal, plan_next_restart
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
-from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 
 
 def observe_deleted_files(world: MonitoredStack, file: str, version: str = "3.6.17") -> Situation:

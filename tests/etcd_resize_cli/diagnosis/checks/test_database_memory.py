@@ -9,13 +9,13 @@ import pytest
 
 from etcd_resize.etcd.tuning import estimate_page_cache_bytes
 from etcd_resize.maintenance.report.metrics import UPPER_ALARM_THRESHOLDS
-from etcd_resize.model.instances import MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.planning.rules import compute_min_volume_gib
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from playground.host import tools
-from tests.support.fakes.health_reports import GIB, build_health_report, build_member
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.health_reports import GIB, build_health_report, build_member
+from tests.support.fakes.builders.situations import parse_situation
 
 
 def build_report(

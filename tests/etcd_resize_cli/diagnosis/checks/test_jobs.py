@@ -17,23 +17,23 @@ import pytest
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.handlers import health, maintenance, provider, snapshot_check
 from etcd_resize.maintenance.job_log import log_job_run
-from etcd_resize.model.jobs import JOB_LOG_MARKER, Job, JobFailure
-from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.snapshots import SnapshotCheckResult
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.maintenance.jobs import JOB_LOG_MARKER, Job, JobFailure
+from etcd_resize.model.recovery.snapshots import SnapshotCheckResult
 from etcd_resize.planning.health.jobs import UNFINISHED_RUN
-from etcd_resize_cli.cloud import denials
-from etcd_resize_cli.cloud.job_logs import fetch_job_failures
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.functions.job_logs import fetch_job_failures
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.diagnosis.checks.jobs import list_jobs_to_check
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.operations import StackOperations
 from tests.support.account.clusters import REPORT, create_account
 from tests.support.account.services import ACCESS_DENIED
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.recovery_steps import create_stack, get_instance, repair, run_command
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.recovery.recovery_steps import create_stack, get_instance, repair, run_command
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 
 HANDLERS = {"health": health, "upkeep": maintenance, "resize": provider, "check": snapshot_check}
 ENVIRONMENT = {

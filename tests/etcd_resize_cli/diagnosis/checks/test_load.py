@@ -9,13 +9,17 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model.load import ClientLoad, CpuSample, LiveData
-from etcd_resize.model.member_metrics import parse_member_metrics
+from etcd_resize.model.probes.load import ClientLoad, CpuSample, LiveData
+from etcd_resize.model.probes.member_metrics import parse_member_metrics
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support.fakes.failure_scenarios import MonitoredStack, raise_nospace_alarm, slow_down_third_member
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.stacks.failure_scenarios import (
+    MonitoredStack,
+    raise_nospace_alarm,
+    slow_down_third_member,
+)
 
 MIB, QUOTA_BYTES = 1024**2, 2 * 1024**3
 PARAMETERS = {"InstanceType": "t4g.small", "AutoCompactionMode": "periodic", "AutoCompactionRetention": "1h"}

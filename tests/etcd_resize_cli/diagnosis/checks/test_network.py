@@ -7,11 +7,15 @@ from typing import Any
 import pytest
 
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize_cli.cloud.security_rules import MEMBER_GROUP, Rule
-from etcd_resize_cli.diagnosis.json_status import build_status_document
+from etcd_resize_cli.cloud.network.security_rules import MEMBER_GROUP, Rule
+from etcd_resize_cli.diagnosis.output.json_status import build_status_document
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
-from tests.support.fakes.failure_scenarios import FAILURE_SCENARIOS, MonitoredStack, build_scenario_report
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.stacks.failure_scenarios import (
+    FAILURE_SCENARIOS,
+    MonitoredStack,
+    build_scenario_report,
+)
 
 PEER_RULE = Rule("sg-1", "ingress", range(2379, 2381), "sg-1", MEMBER_GROUP)
 PROMETHEUS_RULE = Rule("sg-1", "ingress", range(2381, 2382), "sg-2")

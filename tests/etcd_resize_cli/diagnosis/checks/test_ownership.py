@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.report import HealthReport
-from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.health.report import HealthReport
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.diagnosis.checks import ownership
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.stack_parameters import StackParameters
-from tests.support.fakes.failure_scenarios import build_scenario_report
+from tests.support.fakes.stacks.failure_scenarios import build_scenario_report
 
 PARAMETERS = {
     "ClusterSize": "3",

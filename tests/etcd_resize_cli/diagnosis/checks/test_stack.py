@@ -8,7 +8,7 @@ import re
 import pytest
 
 from etcd_resize_cli import release_files
-from etcd_resize_cli.deployment.risks import describe_empty_values
+from etcd_resize_cli.deployment.messages.risks import describe_empty_values
 from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount

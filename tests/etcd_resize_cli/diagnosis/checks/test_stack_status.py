@@ -8,11 +8,11 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.report import HealthReport
-from etcd_resize.model.stack_status import STATUS_RULES, StackStatus
-from etcd_resize_cli.cloud.stacks import Stack, require_updatable
+from etcd_resize.model.aws.stack_status import STATUS_RULES, StackStatus
+from etcd_resize.model.health.report import HealthReport
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, require_updatable
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.termination_protection import require_no_termination_protection
+from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.situation import Situation

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from etcd_resize_cli.diagnosis import cluster_list
+from etcd_resize_cli.diagnosis.output import cluster_list
 from playground.host.waiting import wait_until
 from scripts.release import read_version
 from tests.support.account.clusters import add_cluster, create_account

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.cloud import denials
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.deployment import change_sets
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -19,8 +19,8 @@ from etcd_resize_cli.subcommands import defragment
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
-from tests.support.fakes.health_reports import build_health_report, build_member, build_problems
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.health_reports import build_health_report, build_member, build_problems
+from tests.support.fakes.builders.situations import parse_situation
 
 MEMBERS = [build_member(number) for number in (1, 2, 3)]
 HEALTHY = parse_situation(build_health_report(*MEMBERS, state="healthy"), alarms=["FailedResizeAlarm"])

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.stack_status import StackStatus
-from etcd_resize_cli.cloud.report_parser import parse_report
-from etcd_resize_cli.diagnosis import summary
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
+from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support.fakes.situations import format_headline, parse_situation
+from tests.support.fakes.builders.situations import format_headline, parse_situation
 
 HEALTHY_MEMBER = {
     "problem": "",

@@ -8,11 +8,11 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, EtcdResizeError
-from etcd_resize.model.denials import build_denial
-from etcd_resize_cli.cloud.events import extract_error_message
-from etcd_resize_cli.diagnosis.advice import look_up_remedy
-from etcd_resize_cli.diagnosis.aws_errors import Advice
-from tests.support.fakes.stack import FakeStack
+from etcd_resize.model.aws.denials import build_denial
+from etcd_resize_cli.cloud.cloudformation.events import extract_error_message
+from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy
+from etcd_resize_cli.diagnosis.remedies.aws_errors import Advice
+from tests.support.fakes.stacks.stack import FakeStack
 
 SAMPLE_TABLE = (
     Advice(("is not healthy",), "Wait."),

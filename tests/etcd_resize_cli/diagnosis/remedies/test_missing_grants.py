@@ -8,8 +8,12 @@ from datetime import UTC, datetime
 
 import pytest
 
-from etcd_resize_cli.cloud.roles import format_role_name, format_role_stack_name, get_bundled_role_revision
-from etcd_resize_cli.diagnosis.missing_grants import choose_grant_resource
+from etcd_resize_cli.cloud.iam.roles import (
+    format_role_name,
+    format_role_stack_name,
+    get_bundled_role_revision,
+)
+from etcd_resize_cli.diagnosis.remedies.missing_grants import choose_grant_resource
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID

@@ -11,10 +11,10 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.maintenance.report.document import serialize_report
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize_cli.cloud import power_failures
-from etcd_resize_cli.cloud.power_failures import PowerFailure
-from etcd_resize_cli.cloud.stack_failures import StackFailure
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
+from etcd_resize_cli.cloud.ec2 import power_failures
+from etcd_resize_cli.cloud.ec2.power_failures import PowerFailure
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.members import parse_state_transition_time
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
@@ -29,9 +29,9 @@ from etcd_resize_cli.diagnosis.zones.findings import (
     find_zone_failures,
 )
 from etcd_resize_cli.diagnosis.zones.placement import Layout, Subnet
-from tests.support.fakes.failure_scenarios import MonitoredStack
-from tests.support.fakes.situations import parse_situation
-from tests.support.fakes.zone_layouts import build_layout
+from tests.support.fakes.builders.situations import parse_situation
+from tests.support.fakes.builders.zone_layouts import build_layout
+from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 
 NOW = 1_700_000_000.0
 NO_CAPACITY = (

@@ -9,9 +9,12 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.model.recovery_preview import LeaseSummary
-from etcd_resize.model.serialization import from_dict
-from etcd_resize_cli.repair.client_advice import describe_client_steps, describe_remaining_client_steps
+from etcd_resize.model.formats.serialization import from_dict
+from etcd_resize.model.recovery.preview import LeaseSummary
+from etcd_resize_cli.repair.messages.client_advice import (
+    describe_client_steps,
+    describe_remaining_client_steps,
+)
 from tests.support.patroni.patroni_operator import parse_sentences, read_steps
 
 Describe = Callable[..., Iterator[str]]

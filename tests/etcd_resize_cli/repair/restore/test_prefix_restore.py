@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.key_values import decode_key
-from etcd_resize.model.prefix_restore import (
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.probes.key_values import decode_key
+from etcd_resize.model.recovery.prefix_restore import (
     Batch,
     KeyTally,
     PrefixRestorePlan,
     PrefixRestoreProgress,
 )
-from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.repair import prefix_restore
+from etcd_resize_cli.repair.restore import prefix_restore
 from etcd_resize_cli.subcommands import restore as restore_command
 from tests.support.account.fake_account import FakeAccount
 

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import snapshot_copies
+from etcd_resize_cli.repair.restore import snapshot_copies
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import build_error
 

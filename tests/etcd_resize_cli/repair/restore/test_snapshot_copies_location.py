@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.repair.snapshot_copies import validate_snapshot_location
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.repair.restore.snapshot_copies import validate_snapshot_location
 
 
 @pytest.fixture(autouse=True)

@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.resource_inventory import Inventory, StackResource
-from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import rollback
-from etcd_resize_cli.repair.rollback import INSTANCE_TYPE, INTERFACE_TYPE
+from etcd_resize_cli.repair.stack import rollback
+from etcd_resize_cli.repair.stack.rollback import INSTANCE_TYPE, INTERFACE_TYPE
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
 from tests.support.account.services.ec2 import InstanceRecord

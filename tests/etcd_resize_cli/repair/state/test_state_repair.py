@@ -15,33 +15,33 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.cloudformation.request import parse_stored_settings
-from etcd_resize.model import log_keys
 from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.maintenance import log_keys
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize_cli import release_files
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment.release_template import get_parameter_types
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.ca_trust import CaTrust
-from etcd_resize_cli.repair.object_versions import (
+from etcd_resize_cli.repair.state.ca_trust import CaTrust
+from etcd_resize_cli.repair.state.object_versions import (
     ObjectHistory,
     ObjectVersion,
     find_untrusted_ca_versions,
     parse_object_histories,
 )
-from etcd_resize_cli.repair.state_bucket import StateBucket
-from etcd_resize_cli.repair.state_rebuild import (
+from etcd_resize_cli.repair.state.state_bucket import StateBucket
+from etcd_resize_cli.repair.state.state_rebuild import (
     InstanceAttributes,
     parse_certificate_serial,
     rebuild_member_record,
     rebuild_state,
 )
-from etcd_resize_cli.repair.state_repair import StoredState
-from etcd_resize_cli.repair.state_writer import StateWriter
+from etcd_resize_cli.repair.state.state_repair import StoredState
+from etcd_resize_cli.repair.state.state_writer import StateWriter
 from etcd_resize_cli.templates import TemplateEvaluator
 from tests.support.account.fake_account import FakeAccount
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 CA_OBJECT_KEY = "etcd/pki/authority"
 

@@ -10,7 +10,7 @@ from etcd_resize.aws import STACK_ID_TAG, format_tags, parse_tags
 from tests.support.account.services import Document, build_error
 from tests.support.account.services.stacks import LONG_AGO
 from tests.support.account.services.vpc import VPC_ID, VpcService, apply_filters
-from tests.support.fakes.events import build_nested_stack_id
+from tests.support.fakes.builders.events import build_nested_stack_id
 
 FREE_TYPES = ("t3.small", "t4g.micro", "t4g.small")
 

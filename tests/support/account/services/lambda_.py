@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from etcd_resize.errors import EtcdResizeError
 from tests.support.account.services import Document, build_error
-from tests.support.fakes.lambda_limit import LambdaTimeout
+from tests.support.fakes.services.lambda_limit import LambdaTimeout
 
 
 class LambdaService:

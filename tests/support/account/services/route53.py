@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.account.services import Document, build_error
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.route53 import FakeHostedZone, FakeRoute53
+from tests.support.fakes.services.route53 import FakeHostedZone, FakeRoute53
 
 
 class Route53Service:

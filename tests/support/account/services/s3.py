@@ -9,7 +9,7 @@ from urllib.parse import unquote
 
 from tests.support.account.services import Document, build_error
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.s3 import BUCKET_NAME, FakeS3
+from tests.support.fakes.services.s3 import BUCKET_NAME, FakeS3
 
 
 class S3Service:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.account.services import Document, build_error
-from tests.support.fakes.events import IMAGE_ID
+from tests.support.fakes.builders.events import IMAGE_ID
 
 
 class SsmService:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 
 STACK = Stack(
     "etcd",

@@ -7,12 +7,12 @@ from collections.abc import Iterable
 from typing import Any
 
 from etcd_resize.errors import Problem, ProblemKind
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
-from tests.support.fakes.situations import parse_situation
+from tests.support.fakes.builders.situations import parse_situation
 
 GIB = 1024**3
 UNREACHABLE = {"healthy": False, "leader": False, "version": "", "problem": "cannot be reached"}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_resize.model.membership import SPLIT_PROBLEM, ClusterView, DesiredMember, Health, Identity, Member
-from etcd_resize.model.peer_links import PeerLinks
+from etcd_resize.model.probes.peer_links import PeerLinks
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, assess_view
 
 HEALTH_BY_CONDITION = {

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
-from tests.support.fakes.outage_scenario import Scenario
+from tests.support.fakes.recovery.outage_scenario import Scenario
 
 MAX_LOCK_READS = 3
 """A command that has found the lock held this often is waiting for it."""

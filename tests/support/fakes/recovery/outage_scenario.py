@@ -16,22 +16,22 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.healing import heal_dead_member
-from etcd_resize.model import snapshot_names
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, Health, Identity, Member
 from etcd_resize.model.records import State
-from etcd_resize.model.stack_status import StackStatus
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.situation import Situation
 from tests.support.account.advice import find_advice, follow_advice, run_status
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import CommandFailedError, Terminal
-from tests.support.fakes import events
-from tests.support.fakes.certificates import invoke_action
-from tests.support.fakes.cloudformation import get_entry_instance
+from tests.support.fakes.builders import events
 from tests.support.fakes.durations import GIB, Durations, draw_durations
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.stacks.certificates import invoke_action
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
 
 FAULTS = (
     *["hidden", "cut", "stopped"] * 3,

@@ -6,11 +6,11 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from etcd_resize.model.snapshots import StoredSnapshot
+from etcd_resize.model.recovery.snapshots import StoredSnapshot
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.recovery import procedure
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeMachine, FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
 
 SNAPSHOT_URI = "s3://bucket/etcd/snapshots/20261221T000000Z-r50-etcd-1.db"
 

@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from etcd_resize.model.snapshots import StoredSnapshot
+from etcd_resize.model.recovery.snapshots import StoredSnapshot
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
-from etcd_resize_cli.cloud.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
@@ -19,12 +19,12 @@ from etcd_resize_cli.repair.recovery import Recovery
 from tests.support.account.advice import run_status
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.terminal import Terminal
-from tests.support.fakes.cloudformation import get_entry_instance
 from tests.support.fakes.durations import Durations
-from tests.support.fakes.simulated_recovery import (
+from tests.support.fakes.recovery.simulated_recovery import (
     Host,
     SimulatedStack,
 )
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
 
 
 def create_stack(size: int, **settings: str) -> SimulatedStack:

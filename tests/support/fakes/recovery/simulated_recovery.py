@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from etcd_resize.errors import Retryable
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.instance_status import (
     STAGING_FAILED,
     STAGING_READY,
@@ -22,14 +23,13 @@ from etcd_resize.model.instance_status import (
 )
 from etcd_resize.model.membership import Identity, compute_quorum_size
 from etcd_resize.model.records import State
-from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.resource_inventory import StackResource
-from tests.support.fakes import events
+from tests.support.fakes.builders import events
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.recovery_stacks import take_fake_snapshot
-from tests.support.fakes.stack import FakeMachine, FakeStack
+from tests.support.fakes.recovery.recovery_stacks import take_fake_snapshot
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
 
 DAMAGED_DATA_OUTPUT = "cannot restore data: panic: freepages: failed to get all reachable pages"
 """What the agent reports if etcdutl finds a zeroed page in the database."""

@@ -9,15 +9,15 @@ from typing import Any
 
 from etcd_resize.aws.queries import list_stack_history
 from etcd_resize.errors import Forbidden, NoCapacity, Refused, UnusableSource
+from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescription
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.events import HistoryEntry
-from etcd_resize.model.instances import TERMINATED, Ec2Status, ImageDescription
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.stack_description import StackDescription
-from etcd_resize.model.stack_status import StackStatus
-from tests.support.fakes import events
+from tests.support.fakes.builders import events
 from tests.support.fakes.hooks import do_nothing
-from tests.support.fakes.stack_history import FakeStackHistory
+from tests.support.fakes.services.stack_history import FakeStackHistory
 
 
 @dataclass

@@ -12,26 +12,26 @@ from typing import Any, ClassVar
 from etcd_resize.aws.bucket import KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.encryption import translate_data_errors
 from etcd_resize.errors import Refused, UnusableSource
-from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.certificates.client_registry import ClientRegistry
 from etcd_resize.model.dns import PublicationRecord
-from etcd_resize.model.health_history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
+from etcd_resize.model.health.history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import StoredSettings
-from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
-from etcd_resize.model.replacement import Outages, RefreshRecord
-from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
-from etcd_resize.model.snapshots import (
+from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
+from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary
+from etcd_resize.model.recovery.snapshots import (
     KeyspaceSummary,
     SnapshotCheckResult,
     SnapshotCopyRecord,
     StoredSnapshot,
 )
+from etcd_resize.model.replacement import Outages, RefreshRecord
+from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.snapshot_edit import plan_snapshot_edit
-from tests.support.fakes.bucket_views import DocumentView, MemberView, RecordView, StateView
 from tests.support.fakes.hooks import do_nothing
-from tests.support.fakes.s3 import BUCKET_NAME, FakeS3
+from tests.support.fakes.services.bucket_views import DocumentView, MemberView, RecordView, StateView
+from tests.support.fakes.services.s3 import BUCKET_NAME, FakeS3
 
 _caller_etags: ContextVar[dict[str, str] | None] = ContextVar("caller_etags", default=None)
 

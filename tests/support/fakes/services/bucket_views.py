@@ -12,9 +12,9 @@ from functools import lru_cache
 from typing import Any
 
 from etcd_resize.aws import bucket
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.records import MemberRecord, State
-from etcd_resize.model.serialization import from_dict, to_dict
-from tests.support.fakes.s3 import FakeS3
+from tests.support.fakes.services.s3 import FakeS3
 
 
 class DocumentView(MutableMapping[str, Any]):

@@ -18,8 +18,7 @@ from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.maintenance import DEFRAGMENT_TIMEOUT_SECONDS
 from etcd_resize.etcd.client.rpc_errors import diagnose_auth_error
-from etcd_resize.model.member_activity import MemberActivity
-from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.health.split_brain import choose_reference_probe
 from etcd_resize.model.membership import (
     SPLIT_PROBLEM,
     TIMEOUT_PROBLEM,
@@ -38,9 +37,10 @@ from etcd_resize.model.membership import (
     is_tls,
     parse_host,
 )
-from etcd_resize.model.port_probes import PortProbe, PortProbes
-from etcd_resize.model.snapshots import KeyspaceSummary
-from etcd_resize.model.split_brain import choose_reference_probe
+from etcd_resize.model.probes.member_activity import MemberActivity
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.port_probes import PortProbe, PortProbes
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary
 from tests.support.fakes.clock import FakeClock
 
 SERVING = Health(serving=True, reachable=True, version="3.5.16")

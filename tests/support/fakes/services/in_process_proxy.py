@@ -10,8 +10,8 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.proxy_client import Invoke, ProxyClient
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from etcd_resize.instance.agent import AgentClient
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.serialization import to_dict
 
 
 def create_invoker(get_proxy: Callable[[], EtcdProxy]) -> Invoke:

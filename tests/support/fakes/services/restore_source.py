@@ -10,9 +10,9 @@ from botocore.exceptions import ClientError
 from botocore.response import StreamingBody
 
 from etcd_resize.aws.restore_folder import RestoreFolder
-from etcd_resize.model.patroni import PatroniHandling
+from etcd_resize.model.recovery.patroni import PatroniHandling
 from etcd_resize.model.specs import RestoreSnapshot
-from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.services.bucket import FakeBucket
 
 SNAPSHOT_URI = "s3://earlier/etcd/snapshots/20260101T000000Z-r7-etcd-2.db"
 CHECKSUM = "ab" * 32

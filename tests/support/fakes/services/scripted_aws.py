@@ -15,7 +15,10 @@ from tests.support.fakes.clock import FakeClock
 
 MODULES_THAT_WAIT = (
     *("botocore.endpoint", "botocore.waiter", "etcd_resize.aws.retries"),
-    *(f"etcd_resize_cli.cloud.{name}" for name in ("outages", "invocations", "stack_watcher")),
+    *(
+        f"etcd_resize_cli.cloud.{name}"
+        for name in ("session.outages", "functions.invocations", "stack_watcher")
+    ),
 )
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.plan import Clock
-from tests.support.fakes import events
+from tests.support.fakes.builders import events
 from tests.support.fakes.clock import FakeClock
 
 Event = Mapping[str, Any]

@@ -6,17 +6,17 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from etcd_resize.errors import Refused
-from etcd_resize.model import snapshot_names
-from etcd_resize.model.instances import TERMINATED, Ec2Status
-from etcd_resize.model.recovery_preview import LeaseSummary
-from etcd_resize.model.snapshots import KeyspaceSummary
+from etcd_resize.model.aws.instances import TERMINATED, Ec2Status
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.preview import LeaseSummary
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize_cli.templates import TemplateEvaluator
 from tests.support.checkout.templates import TEMPLATE
-from tests.support.fakes.aws import FakeInstances
-from tests.support.fakes.bucket import FakeBucket
-from tests.support.fakes.certificates import DAY_SECONDS
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.services.aws import FakeInstances
+from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.certificates import DAY_SECONDS
+from tests.support.fakes.stacks.stack import FakeStack
 
 ORIGIN_URI = "s3://earlier/etcd/snapshots/20261101T000000Z-r50-etcd-1.db"
 """A scheduled snapshot of another stack, for the parameter RestoreFrom. It expires like the stack's own."""

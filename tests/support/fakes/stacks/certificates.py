@@ -10,10 +10,10 @@ from cryptography import x509
 
 from etcd_resize.maintenance import client_certificates
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.crashes import CrashableStack
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import FakeMachine, FakeStack
+from tests.support.fakes.stacks.crashes import CrashableStack
+from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
 
 DAY_SECONDS = 86400
 YEAR_SECONDS = 366 * DAY_SECONDS

@@ -22,13 +22,13 @@ from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Overtaken, Unfinished
 from etcd_resize.handlers import provider
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.stack_status import StackStatus
 from playground.client.account import DeploymentResult
-from tests.support.fakes import events
-from tests.support.fakes.aws import FakeImages, FakeInstances, FakeSecrets, FakeStacks
-from tests.support.fakes.bucket import FakeBucket
+from tests.support.fakes.builders import events
+from tests.support.fakes.services.aws import FakeImages, FakeInstances, FakeSecrets, FakeStacks
+from tests.support.fakes.services.bucket import FakeBucket
 
 
 @dataclass

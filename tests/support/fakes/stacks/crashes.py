@@ -10,8 +10,8 @@ from etcd_resize.aws.bucket import KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.ec2 import Instances
 from etcd_resize.engine.services import Services
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.stacks.stack import FakeStack
 
 MUTATING_CALLS = {
     method.__name__

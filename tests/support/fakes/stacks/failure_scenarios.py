@@ -20,15 +20,15 @@ from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.maintenance.report.results import HealthCheck
-from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
+from etcd_resize.model.certificates.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.instance_status import SIGNED_PROTOCOL, InstanceStatus
-from etcd_resize.model.load import ClientLoad, CpuSample
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, UNKNOWN_MEMBER_LABEL, Health, Identity, Member, User
-from etcd_resize.model.snapshots import SnapshotCheckResult
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.named_stack import NamedStack
+from etcd_resize.model.probes.load import ClientLoad, CpuSample
+from etcd_resize.model.recovery.snapshots import SnapshotCheckResult
+from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.speedups import speed_up_fake_stacks
-from tests.support.fakes.stack import FakeStack, get_instance_public_key
+from tests.support.fakes.stacks.named_stack import NamedStack
+from tests.support.fakes.stacks.stack import FakeStack, get_instance_public_key
 
 SECONDS_PER_DAY = 86400
 

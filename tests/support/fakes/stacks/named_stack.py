@@ -13,10 +13,10 @@ from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
 from etcd_resize.model.dns import MemberNames
-from tests.support.fakes import events
-from tests.support.fakes.cloudformation import get_entry_address, get_entry_name
-from tests.support.fakes.route53 import OWN_ZONE_ID
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.services.route53 import OWN_ZONE_ID
+from tests.support.fakes.stacks.cloudformation import get_entry_address, get_entry_name
+from tests.support.fakes.stacks.stack import FakeStack
 
 DOMAIN = "etcd.internal"
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.stacks.stack import FakeStack
 
 COPY_PREFIX = "000000000000/eu-west-1/etcd/"
 

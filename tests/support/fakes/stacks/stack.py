@@ -33,19 +33,19 @@ from etcd_resize.model.instance_status import (
     InstanceStatus,
     UploadResult,
 )
-from etcd_resize.model.load import CpuSample
 from etcd_resize.model.membership import DesiredMember, Identity, Member, build_client_url
-from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.probes.load import CpuSample
+from etcd_resize.model.recovery.preview import LeaseSummary
 from etcd_resize.model.specs import ArchiveChecksums, RestoreSnapshot
-from tests.support.fakes.bucket import FakeCopyBucket
+from tests.support.fakes.builders.events import SETTINGS
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.cloudformation import FakeCloudFormation, get_entry_instance
 from tests.support.fakes.durations import Durations
-from tests.support.fakes.etcd import SERVING, FakeCluster
-from tests.support.fakes.events import SETTINGS
-from tests.support.fakes.in_process_proxy import create_invoker
-from tests.support.fakes.lambda_limit import MAX_INVOCATION_SECONDS, LambdaLimit
-from tests.support.fakes.route53 import OWN_ZONE_ID, FakeHostedZone, FakeRoute53
+from tests.support.fakes.services.bucket import FakeCopyBucket
+from tests.support.fakes.services.etcd import SERVING, FakeCluster
+from tests.support.fakes.services.in_process_proxy import create_invoker
+from tests.support.fakes.services.lambda_limit import MAX_INVOCATION_SECONDS, LambdaLimit
+from tests.support.fakes.services.route53 import OWN_ZONE_ID, FakeHostedZone, FakeRoute53
+from tests.support.fakes.stacks.cloudformation import FakeCloudFormation, get_entry_instance
 
 STABILIZATION_SECONDS = 5
 RESTART_SECONDS = 2.0

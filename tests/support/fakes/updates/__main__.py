@@ -16,8 +16,8 @@ from contextlib import suppress
 from unittest.mock import patch
 
 from etcd_resize.aws import heartbeat
-from tests.support.fakes.resize_state_machine import ResizeStateMachine
 from tests.support.fakes.speedups import speed_up_fake_stacks
+from tests.support.fakes.updates.resize_state_machine import ResizeStateMachine
 from tests.support.fakes.updates.shrinking import describe_kind, shrink_failure
 
 PROGRESS_INTERVAL_SEQUENCES = 100

@@ -14,13 +14,13 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
 from etcd_resize.model.dns import get_record_key
-from etcd_resize.model.maintenance_operations import ReadHealthReport
+from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
 from etcd_resize.model.membership import is_ip_address, parse_host
 from etcd_resize_cli.diagnosis.findings import Finding
 from playground.faults.names import NameCheck, compare_records_with_voters
 from tests.support.account import advice
-from tests.support.fakes.cloudformation import get_entry_address, get_entry_name
-from tests.support.fakes.stack import FakeMachine, FakeStack
+from tests.support.fakes.stacks.cloudformation import get_entry_address, get_entry_name
+from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
 from tests.support.fakes.updates.cluster import DeployedCluster
 from tests.support.fakes.updates.deployment import Deployer, Revision
 from tests.support.fakes.updates.schedules import invoke_health_function

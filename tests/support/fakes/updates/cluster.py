@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from tests.support.account.services import Document
 from tests.support.account.services.stacks import StackRecord
 from tests.support.account.simulated_cluster import SimulatedCluster
-from tests.support.fakes.cloudformation import get_entry_number
+from tests.support.fakes.stacks.cloudformation import get_entry_number
 from tests.support.fakes.updates.deployment import Deployer
 from tests.support.fakes.updates.schedules import invoke_health_function
 

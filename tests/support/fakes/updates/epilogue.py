@@ -19,11 +19,11 @@ from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.planning.recovery.data_loss import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.planning.recovery.plans import parse_snapshot_time, select_candidate_snapshots
 from tests.support.account.simulated_cluster import SimulatedCluster
-from tests.support.fakes.ageing import pass_days
-from tests.support.fakes.certificates import DAY_SECONDS, YEAR_SECONDS, parse_certificate
-from tests.support.fakes.cloudformation import get_entry_instance
-from tests.support.fakes.events import STATE_PREFIX
-from tests.support.fakes.stack import FakeStack, get_instance_public_key
+from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.fakes.stacks.ageing import pass_days
+from tests.support.fakes.stacks.certificates import DAY_SECONDS, YEAR_SECONDS, parse_certificate
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
+from tests.support.fakes.stacks.stack import FakeStack, get_instance_public_key
 from tests.support.fakes.updates.schedules import invoke_health_function, run_schedule
 
 MONTH_DAYS = 30
@@ -43,13 +43,13 @@ EARLIER_FAULTS = (
         "cannot read s3://earlier/",
     ),
     (
-        "etcd_resize.engine.restore_sources.replace_origin_if_unreadable",
+        "etcd_resize.recovery.sources.replace_origin_if_unreadable",
         lambda _services, recovery, _uris: recovery,
         "the repair fails in spite of a good snapshot",
     ),
     (
-        "etcd_resize.engine.restore_sources.select_candidate_snapshots",
-        lambda uris, recovery: select_candidate_snapshots(uris, recovery)[:2][-1:],
+        "etcd_resize.recovery.sources.select_candidate_snapshots",
+        lambda uris, recovery, _limit: select_candidate_snapshots(uris, recovery)[:2][-1:],
         "the repair prefers",
     ),
 )

@@ -7,7 +7,7 @@ from random import Random
 from typing import get_args
 
 from playground.faults.histories import parameters as shared
-from tests.support.fakes.ageing import ORIGIN_URI
+from tests.support.fakes.stacks.ageing import ORIGIN_URI
 from tests.support.fakes.updates import incidents
 from tests.support.fakes.updates.deployment import At, Incident, Phase
 from tests.support.fakes.updates.schedules import Schedule

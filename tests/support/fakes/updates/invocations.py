@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import EtcdResizeError, Overtaken, Unfinished
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.crashes import Killed
-from tests.support.fakes.lambda_limit import RETRY_DELAYS_SECONDS, LambdaTimeout
+from tests.support.fakes.services.lambda_limit import RETRY_DELAYS_SECONDS, LambdaTimeout
+from tests.support.fakes.stacks.crashes import Killed
 
 MAX_EVENT_AGE_SECONDS = 3600
 """Lambda drops an event that is older."""

@@ -18,13 +18,13 @@ from etcd_resize.model.replacement import MEMBER_NUMBERS, AutomaticReplacement
 from tests.support.account.advice import follow_advice
 from tests.support.account.terminal import Terminal
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
-from tests.support.fakes import epilogue, events
-from tests.support.fakes.ageing import AgeingBucket, AgeingInstances, pass_days
-from tests.support.fakes.cloudformation import get_entry_instance, get_entry_number
+from tests.support.fakes.builders import events
 from tests.support.fakes.durations import PROFILES, Durations, draw_durations
-from tests.support.fakes.named_stack import NamedStack
 from tests.support.fakes.speedups import poll_rarely
-from tests.support.fakes.updates import checks, generation
+from tests.support.fakes.stacks.ageing import AgeingBucket, AgeingInstances, pass_days
+from tests.support.fakes.stacks.cloudformation import get_entry_instance, get_entry_number
+from tests.support.fakes.stacks.named_stack import NamedStack
+from tests.support.fakes.updates import checks, epilogue, generation
 from tests.support.fakes.updates.cluster import DeployedCluster
 from tests.support.fakes.updates.deployment import (
     NEGATIVE_TTL_SECONDS,

@@ -15,12 +15,12 @@ from unittest.mock import patch
 
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers import health, maintenance, provider
-from etcd_resize.model.certificate_operations import RenewStackCertificates
+from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize_cli.templates import TemplateEvaluator
 from playground.host.tools import ROOT
 from tests.support.checkout.templates import load_template
-from tests.support.fakes import events
-from tests.support.fakes.stack import FakeStack
+from tests.support.fakes.builders import events
+from tests.support.fakes.stacks.stack import FakeStack
 
 Schedule = Literal["health", "renewal", "upkeep"]
 WATCH_TEMPLATE = load_template(ROOT / "watch.yaml")

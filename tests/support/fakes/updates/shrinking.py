@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from tests.support.fakes.resize_state_machine import ResizeStateMachine, Step
+from tests.support.fakes.updates.resize_state_machine import ResizeStateMachine, Step
 
 KIND_LENGTH = 50
 """How many characters of an error's message tell its kind."""

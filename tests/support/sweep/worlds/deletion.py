@@ -8,12 +8,12 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_resize.errors import EtcdResizeError, Unavailable
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.membership import Identity, Member, User
-from etcd_resize.model.s3_uris import get_file_name
-from etcd_resize.model.stack_status import StackStatus
 from tests.support.account.services import build_error
-from tests.support.fakes.simulated_recovery import Host
-from tests.support.fakes.stack import FakeMachine
+from tests.support.fakes.recovery.simulated_recovery import Host
+from tests.support.fakes.stacks.stack import FakeMachine
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.stack import SweptCluster, SweptStack
 from tests.support.sweep.worlds import situations

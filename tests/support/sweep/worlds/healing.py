@@ -9,7 +9,7 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
 from tests.support.fakes.durations import Durations
-from tests.support.fakes.recovery_steps import get_host, get_instance
+from tests.support.fakes.recovery.recovery_steps import get_host, get_instance
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.stack import SweptStack
 from tests.support.sweep.worlds import situations

@@ -13,12 +13,12 @@ from etcd3 import etcdrpc
 
 from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
 from etcd_resize.etcd import key_values
-from etcd_resize.model.prefix_restore import PrefixRestoreRequest
+from etcd_resize.model.recovery.prefix_restore import PrefixRestoreRequest
 from etcd_resize.recovery.prefix_restore import handle_prefix_restore_request
 from tests.support.account.services import Document
-from tests.support.fakes.etcd import FakeGateway
-from tests.support.fakes.s3 import BUCKET_NAME
-from tests.support.fakes.snapshots import build_snapshot
+from tests.support.fakes.builders.snapshots import build_snapshot
+from tests.support.fakes.services.etcd import FakeGateway
+from tests.support.fakes.services.s3 import BUCKET_NAME
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.outcomes import Outcome
 from tests.support.sweep.stack import SweptStack

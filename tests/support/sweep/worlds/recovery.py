@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from tests.support.fakes.recovery_steps import get_host
+from tests.support.fakes.recovery.recovery_steps import get_host
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.stack import SweptStack
 from tests.support.sweep.worlds import situations

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.model.records import JOINING
-from etcd_resize.model.recovery_preview import LeaseSummary
-from tests.support.fakes.recovery_steps import get_host, get_instance, interrupt_restore
-from tests.support.fakes.simulated_recovery import Database
+from etcd_resize.model.recovery.preview import LeaseSummary
+from tests.support.fakes.recovery.recovery_steps import get_host, get_instance, interrupt_restore
+from tests.support.fakes.recovery.simulated_recovery import Database
 from tests.support.sweep.stack import SPLIT_CLUSTER_ID, SweptStack
 
 

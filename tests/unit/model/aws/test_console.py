@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.console import find_failure_line, find_last_line
+from etcd_resize.model.aws.console import find_failure_line, find_last_line
 
 BOOT = "[    0.000000] Linux version 6.12.0\r\n"
 PROMPT = "\r\nDebian GNU/Linux 13 ip-10-0-0-1 ttyS0\r\n\r\nip-10-0-0-1 login: "

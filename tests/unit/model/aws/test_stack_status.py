@@ -5,8 +5,8 @@ from __future__ import annotations
 import botocore.session
 import pytest
 
-from etcd_resize.model.serialization import to_json
-from etcd_resize.model.stack_status import STATUS_RULES, Allows, StackStatus
+from etcd_resize.model.aws.stack_status import STATUS_RULES, Allows, StackStatus
+from etcd_resize.model.formats.serialization import to_json
 
 
 def test_table_has_every_status_of_botocores_model() -> None:

@@ -7,13 +7,13 @@ from datetime import UTC, datetime
 import pytest
 
 from etcd_resize.certificates import pki
-from etcd_resize.model.certificate_fields import (
+from etcd_resize.model.certificates.certificate_fields import (
     find_uncovered_names,
     parse_certificate_expiry,
     parse_certificate_names,
 )
 from etcd_resize.model.membership import Identity
-from tests.support.fakes.stack import get_instance_public_key
+from tests.support.fakes.stacks.stack import get_instance_public_key
 
 NOW = 1_795_000_000.0
 

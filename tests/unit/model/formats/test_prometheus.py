@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize.model.prometheus import find_integer, find_samples
+from etcd_resize.model.formats.prometheus import find_integer, find_samples
 
 PAGE = """\
 quota 2.147483648e+09

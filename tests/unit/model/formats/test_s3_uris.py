@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.s3_uris import parse_s3_uri
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
 
 
 @pytest.mark.parametrize(

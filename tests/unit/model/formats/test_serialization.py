@@ -17,13 +17,13 @@ import pytest
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import MalformedRecord, Problem
 from etcd_resize.model import membership, records
-from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.certificates.client_registry import ClientRegistry
+from etcd_resize.model.formats.serialization import from_dict, json_keys, to_dict
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.recovery_preview import RecoveryPreview
-from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.recovery.preview import RecoveryPreview
+from etcd_resize.model.recovery.request import RecoveryRequest
+from etcd_resize.model.recovery.snapshots import KeyspaceSummary, SnapshotCheckResult, SnapshotCopyRecord
 from etcd_resize.model.replacement import Outages, RefreshRecord
-from etcd_resize.model.serialization import from_dict, json_keys, to_dict
-from etcd_resize.model.snapshots import KeyspaceSummary, SnapshotCheckResult, SnapshotCopyRecord
 from playground.host.tools import ROOT
 from scripts.interface.files import read_archive_files
 

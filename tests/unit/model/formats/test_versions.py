@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.versions import parse_release_number
+from etcd_resize.model.formats.versions import parse_release_number
 
 
 def test_releases_sort_by_their_numbers_and_an_unrecorded_one_sorts_first() -> None:

@@ -9,12 +9,12 @@ from datetime import UTC, datetime
 import pytest
 
 from etcd_resize.engine.control_loop import ControlLoop
-from etcd_resize.model import snapshot_names
 from etcd_resize.model.plan import MoveLeader, Plan, Promote, Wait, parse_first_step_from_log_line
-from etcd_resize.model.snapshot_names import SnapshotName
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.snapshot_names import SnapshotName
 from etcd_resize.planning.recovery.plans import parse_snapshot_time
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.etcd import FakeCluster, FakeGateway
+from tests.support.fakes.services.etcd import FakeCluster, FakeGateway
 
 NOON = datetime(2026, 12, 20, 12, 0, 3, tzinfo=UTC)
 

@@ -7,7 +7,7 @@ from base64 import b64decode, b64encode
 import pytest
 
 from etcd_resize.errors import Refused
-from etcd_resize.planning.users import (
+from etcd_resize.planning.access.users import (
     PrefixUsage,
     UserAccount,
     build_usage_rows,
@@ -19,7 +19,7 @@ from etcd_resize.planning.users import (
     plan_remove_user,
     select_snapshots_to_measure_growth,
 )
-from etcd_resize_cli.diagnosis.prefixes import MIB, format_prefix_table
+from etcd_resize_cli.diagnosis.output.prefixes import MIB, format_prefix_table
 
 RESERVED_NAMES = {"root", "etcd-resize", "etcd-member"}
 EXISTING_USERS = [

@@ -9,9 +9,13 @@ import pytest
 
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.plan import Defragment
-from etcd_resize.model.port_probes import PortProbe, PortProbes
-from etcd_resize.planning.existing_cluster import NewMemberSettings, find_join_obstacles, find_join_warnings
-from etcd_resize.planning.housekeeping import plan_auto_defragmentation
+from etcd_resize.model.probes.port_probes import PortProbe, PortProbes
+from etcd_resize.planning.adoption.existing_cluster import (
+    NewMemberSettings,
+    find_join_obstacles,
+    find_join_warnings,
+)
+from etcd_resize.planning.maintenance.housekeeping import plan_auto_defragmentation
 from etcd_resize.planning.rules import Progress
 from playground.host.tools import ROOT
 from tests.support.processes.installers import INSTALLERS

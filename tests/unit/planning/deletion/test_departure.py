@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.planning.departure import DeparturePlan, may_be_shared, plan_departure
+from etcd_resize.planning.deletion.departure import DeparturePlan, may_be_shared, plan_departure
 from etcd_resize.planning.health.assessment import Role
-from tests.support.fakes.views import assess_voters, select_members
+from tests.support.fakes.builders.views import assess_voters, select_members
 
 
 def plan(

@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.records import RecoveryRecord
-from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.report import (
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.health.report import (
     HealthReport,
     MemberFigures,
     ReportedFindings,
     ReportedMember,
     StoredMember,
 )
-from etcd_resize.planning.deletion import (
+from etcd_resize.model.records import RecoveryRecord
+from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.planning.deletion.last_snapshot import (
     DeletionEvidence,
     DeletionPlan,
     list_snapshot_candidates,

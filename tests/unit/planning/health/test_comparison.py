@@ -9,7 +9,8 @@ import pytest
 
 from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.errors import Refused
-from etcd_resize.model.divergence import Divergence
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.health.split_brain import choose_reference_probe, list_outsiders, mask_other_clusters
 from etcd_resize.model.instance_status import READY, InstanceStatus, UploadResult
 from etcd_resize.model.membership import (
     SPLIT_PROBLEM,
@@ -22,7 +23,6 @@ from etcd_resize.model.membership import (
     Probe,
 )
 from etcd_resize.model.records import LockRecord, ManagedMember, RecoveryRecord, State
-from etcd_resize.model.split_brain import choose_reference_probe, list_outsiders, mask_other_clusters
 from etcd_resize.planning.health.comparison import Comparison, ComparisonInput, compare_members
 
 CLUSTER_ID = 0xC

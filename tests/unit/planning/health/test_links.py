@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.membership import ClusterView, Health, Member
-from etcd_resize.model.peer_links import PeerLinks
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.peer_links import PeerLinks
 from etcd_resize.planning.health.links import (
     add_stalled_connections,
     build_links_from_metrics,

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.model.health.report import HealthReport, ReportedMember, StoredMember
 from etcd_resize.model.instance_status import READY, RESTORING_PREFIX, SIGNED_PROTOCOL, InstanceStatus
-from etcd_resize.model.report import HealthReport, ReportedMember, StoredMember
 from etcd_resize.planning.health import startup
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 from etcd_resize.planning.health.causes import find_causes

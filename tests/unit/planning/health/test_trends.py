@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from etcd_resize.model.health_history import HealthHistory
-from etcd_resize.model.member_metrics import MemberMetrics
-from etcd_resize.model.peer_links import PeerLinks
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.formats.serialization import from_dict, to_dict
+from etcd_resize.model.health.history import HealthHistory
+from etcd_resize.model.probes.member_metrics import MemberMetrics
+from etcd_resize.model.probes.peer_links import PeerLinks
 from etcd_resize.planning.health.trends import count_unstable_members, update_history
 
 MEMBERS = ("1", "2", "3")

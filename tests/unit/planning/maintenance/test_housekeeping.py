@@ -8,7 +8,11 @@ import pytest
 
 from etcd_resize.model.membership import Alarm, ClusterView, Health, Member
 from etcd_resize.model.plan import Refuse, RestartMember, Step, Wait, WaitUntilStable
-from etcd_resize.planning.housekeeping import MemberTrust, plan_ca_rotation, plan_wait_for_defragmentation
+from etcd_resize.planning.maintenance.housekeeping import (
+    MemberTrust,
+    plan_ca_rotation,
+    plan_wait_for_defragmentation,
+)
 from etcd_resize.planning.rules import Progress
 
 SERVING = Health(serving=True, reachable=True, leader=1)

@@ -8,20 +8,20 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.health.report import StoredMember
 from etcd_resize.model.instance_status import DATABASE_FILE
-from etcd_resize.model.instances import MemberInstance
-from etcd_resize.model.peer_links import PeerLinks
-from etcd_resize.model.report import StoredMember
-from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.probes.peer_links import PeerLinks
 from etcd_resize.planning.health.assessment import assess_cluster
-from etcd_resize.planning.restarts import (
+from etcd_resize.planning.maintenance.restarts import (
     RestartBatch,
     RestartRefusal,
     describe_restart_without_wait,
     plan_next_restart,
     plan_revival,
 )
-from etcd_resize_cli.cloud.report_parser import parse_report
+from etcd_resize_cli.cloud.functions.report_parser import parse_report
 
 
 def build_report(

@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import product
 
 from etcd_resize.model.dns import MemberNames, get_record_key, get_record_values
-from etcd_resize.planning.dns import build_dns_records, plan_record_changes
+from etcd_resize.planning.network.dns import build_dns_records, plan_record_changes
 
 DOMAIN = "etcd.internal"
 NAMES = ("etcd-1", "etcd-2", "etcd-3")

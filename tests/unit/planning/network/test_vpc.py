@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.planning.vpc import (
+from etcd_resize.planning.network.vpc import (
     ROUTE_TABLES_TAG,
     STACK_TAG_PREFIX,
     CreateEndpoint,

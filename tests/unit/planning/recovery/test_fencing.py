@@ -9,10 +9,10 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.model.instance_status import READY, InstanceStatus
 from etcd_resize.model.records import ManagedMember, RecoveryCheckpoint, RecoveryRecord, State
-from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery import fencing
 from etcd_resize.planning.recovery.plans import SurvivingMembers
-from tests.support.fakes.views import describe_member
+from tests.support.fakes.builders.views import describe_member
 
 MEMBERS = tuple(ManagedMember(describe_member(number)) for number in (1, 2, 3))
 SETTLED = State(cluster_id=7, members=MEMBERS, settled=True)

@@ -14,6 +14,7 @@ import pytest
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
 from etcd_resize.errors import Refused
 from etcd_resize.instance.agent import REVISION_BUMP
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus, StagingResult, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
 from etcd_resize.model.plan import Refuse, Step
@@ -28,16 +29,15 @@ from etcd_resize.model.records import (
     ManagedMember,
     State,
 )
-from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.recovery_request import RecoveryRequest
-from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery import fencing, phases, plans, sources, staging
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.sources import indicates_damaged_data
 from etcd_resize.planning.recovery.staging import StagingProgress
-from tests.support.fakes.views import build_view
+from tests.support.fakes.builders.views import build_view
 
 OLD_CLUSTER_ID, NEW_CLUSTER_ID = 7, 8
 MEMBERS = tuple(

@@ -10,20 +10,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.model.key_values import (
-    GuardedWrite,
-    LiveKey,
-    deserialize_writes,
-    group_writes,
-    serialize_writes,
-)
 from etcd_resize.model.membership import (
     Alarm,
     ClusterView,
     Health,
     Member,
 )
-from etcd_resize.model.prefix_restore import Batch, KeyTally
+from etcd_resize.model.probes.key_values import (
+    GuardedWrite,
+    LiveKey,
+    deserialize_writes,
+    group_writes,
+    serialize_writes,
+)
+from etcd_resize.model.recovery.prefix_restore import Batch, KeyTally
 from etcd_resize.planning.recovery import prefix_restore
 
 EDGE_BYTES = st.lists(st.sampled_from([0, 1, 47, 254, 255]), min_size=1, max_size=4).map(bytes)

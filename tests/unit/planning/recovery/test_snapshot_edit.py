@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import pytest
 
 from etcd_resize.etcd import snapshot_file
-from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
+from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.planning.recovery import snapshot_edit
 from etcd_resize.planning.recovery.patroni import get_demotion_wait
 from etcd_resize.planning.recovery.snapshot_edit import (
@@ -16,7 +16,7 @@ from etcd_resize.planning.recovery.snapshot_edit import (
     plan_snapshot_edit,
     read_and_plan_snapshot_edit,
 )
-from tests.support.fakes.snapshots import build_snapshot
+from tests.support.fakes.builders.snapshots import build_snapshot
 
 LOCK, REPLICA, SUBNET = 1, 2, 3
 LEASE_TTLS = {LOCK: 330, REPLICA: 330, SUBNET: 86_400}

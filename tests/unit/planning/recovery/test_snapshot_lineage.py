@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.model import snapshot_names
 from etcd_resize.model.records import RecoveryRecord
+from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.recovery.snapshot_lineage import (
     Lineage,
     backfill_recovery_record,

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.model.divergence import Divergence
-from etcd_resize.model.instances import Ec2Status
+from etcd_resize.model.aws.instances import Ec2Status
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.membership import Alarm, ClusterView
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.replacement import Outage, Outages
-from etcd_resize.model.stack_description import StackDescription
 from etcd_resize.planning.replacement.healing import (
     CAPACITY_RETRY_SECONDS,
     HEALING_GRACE_SECONDS,
@@ -21,7 +21,7 @@ from etcd_resize.planning.replacement.healing import (
     compute_current_outages,
     plan_healing,
 )
-from tests.support.fakes.views import build_view, describe_member
+from tests.support.fakes.builders.views import build_view, describe_member
 
 NOW, REPLACE_AFTER_SECONDS = 10_000.0, 600.0
 MEMBERS = tuple(map(describe_member, (1, 2, 3)))

@@ -1,0 +1,1 @@
+"""Measure ``etcd-resize status`` and ``etcd-resize list``."""

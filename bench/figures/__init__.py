@@ -1,0 +1,1 @@
+"""Turn samples and logs into figures, and write them into the page of benchmarks."""

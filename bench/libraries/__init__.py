@@ -1,0 +1,1 @@
+"""Measure what client libraries and Patroni see while the cluster changes."""

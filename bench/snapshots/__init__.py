@@ -1,0 +1,1 @@
+"""Measure what taking, listing and checking snapshots costs the Lambda functions."""

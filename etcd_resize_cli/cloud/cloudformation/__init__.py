@@ -1,0 +1,1 @@
+"""Look up stacks, and interpret their statuses, outputs and events."""

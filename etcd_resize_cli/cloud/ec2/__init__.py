@@ -1,0 +1,1 @@
+"""Start and stop instances, and look after the parameter that names their image."""

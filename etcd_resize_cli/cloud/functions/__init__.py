@@ -1,0 +1,1 @@
+"""Invoke a stack's Lambda functions, and read their responses and logs."""

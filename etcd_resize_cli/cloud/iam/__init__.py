@@ -1,0 +1,1 @@
+"""Look up the service roles, and build the operators' policies."""

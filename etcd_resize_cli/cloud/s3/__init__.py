@@ -1,0 +1,1 @@
+"""Access snapshots, the stored state and uploaded releases."""

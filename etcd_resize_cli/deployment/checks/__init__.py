@@ -1,0 +1,1 @@
+"""Refuse a change that cannot work, before it starts."""

@@ -1,0 +1,1 @@
+"""Choose, create, update and delete the service roles."""

@@ -1,0 +1,1 @@
+"""Tell the user what a repair or restore does, and what the clients need afterwards."""

@@ -1,0 +1,1 @@
+"""Restore one prefix, or restore into a new stack. ``repair.recovery`` restores a whole cluster in place."""

@@ -1,0 +1,1 @@
+"""Make a damaged stack accept updates again."""

@@ -1,0 +1,1 @@
+"""Repair the stored state in the stack's bucket, and reach the members while it is missing."""

@@ -1,0 +1,1 @@
+"""Examine an existing cluster, import its certificate authority, and keep the ownership afterwards."""

@@ -1,0 +1,1 @@
+"""Publish, withdraw and delete the members' DNS records."""

@@ -1,0 +1,1 @@
+"""Describe what AWS reports about stacks, instances, KMS keys and denied calls."""

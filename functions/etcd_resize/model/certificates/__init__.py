@@ -1,0 +1,1 @@
+"""Describe certificates, and the requests that manage them."""

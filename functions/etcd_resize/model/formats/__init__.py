@@ -1,0 +1,1 @@
+"""Parse, format and serialize text, versions, URIs, JSON, DER, metrics and remote calls."""

@@ -1,0 +1,1 @@
+"""Describe the health report and its history, with the checks of DNS names and of diverged members."""

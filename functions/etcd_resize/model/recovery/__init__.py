@@ -1,0 +1,1 @@
+"""Describe snapshots, and the requests and previews of repairs and restores."""

@@ -1,0 +1,1 @@
+"""Plan the work between two resizes: snapshots, defragmentation, CA rotation, restarts and saved logs."""

@@ -1,0 +1,1 @@
+"""Build the inputs of tests: events, views, reports, snapshots and certificate authorities."""

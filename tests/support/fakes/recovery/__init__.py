@@ -1,0 +1,1 @@
+"""Simulate outages, repairs and restores."""

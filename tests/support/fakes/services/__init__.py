@@ -1,0 +1,1 @@
+"""Simulate AWS's services, the proxy function and etcd."""

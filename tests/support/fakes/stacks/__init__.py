@@ -1,0 +1,1 @@
+"""Simulate whole stacks, whose events go to the real functions."""
