@@ -1,6 +1,6 @@
 """List, start and stop the instances of a stack's members during a repair or restore.
 
-The functions may not stop a member's instance, so these calls use the user's permissions. This module decides nothing.
+The functions may not stop a member's instance, so these calls use the user's permissions.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ from etcd_resize.planning.recovery.fencing import (
     list_instances_to_fence,
 )
 from etcd_resize.planning.recovery.plans import SurvivingMembers, mark_unknown_if_unwritable
-from etcd_resize.planning.recovery.sources import (
+from etcd_resize.planning.recovery.survivors import (
     find_current_members,
     find_members_with_unknown_data,
     indicates_damaged_data,

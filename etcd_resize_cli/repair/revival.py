@@ -23,7 +23,7 @@ from etcd_resize.planning.health.startup import (
     find_start_beside_unseen_quorum,
 )
 from etcd_resize.planning.maintenance.restarts import explain_wait_for_quorum, plan_revival
-from etcd_resize.planning.recovery.sources import get_last_effective_recovery, is_unable_to_start
+from etcd_resize.planning.recovery.survivors import get_last_effective_recovery, is_unable_to_start
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.restart.gate import open_gate
 from etcd_resize_cli.restart.starting import (

@@ -16,7 +16,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize.planning.health.slowness import describe_slowness
 from etcd_resize.planning.maintenance.restarts import explain_wait_for_quorum
-from etcd_resize.planning.recovery.sources import may_indicate_damaged_data
+from etcd_resize.planning.recovery.survivors import may_indicate_damaged_data
 from etcd_resize.planning.safety import ACCESS_REMEDY
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,

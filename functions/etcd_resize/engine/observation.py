@@ -20,7 +20,7 @@ from etcd_resize.planning.health.causes import explain_learner, find_causes
 from etcd_resize.planning.health.evidence import collect_evidence
 from etcd_resize.planning.health.links import build_peer_links, map_metrics_to_hosts
 from etcd_resize.planning.health.trends import update_history
-from etcd_resize.planning.recovery.sources import check_is_current_cluster
+from etcd_resize.planning.recovery.survivors import check_is_current_cluster
 from etcd_resize.planning.resize import ObservedState
 
 STATUS_POLL_INTERVAL_SECONDS = 0.2

@@ -32,7 +32,7 @@ from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, TakeSnapshot
 from etcd_resize.planning.health.comparison import check_is_snapshot_source
 from etcd_resize.planning.maintenance import housekeeping
-from etcd_resize.planning.recovery.sources import check_is_current_cluster
+from etcd_resize.planning.recovery.survivors import check_is_current_cluster
 
 logger = logging.getLogger(__name__)
 

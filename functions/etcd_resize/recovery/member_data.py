@@ -35,13 +35,13 @@ from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
 from etcd_resize.planning.recovery.plans import ETCD_STOP_TIMEOUT_SECONDS
-from etcd_resize.planning.recovery.sources import (
+from etcd_resize.planning.recovery.staging import SECONDS_AFTER_STAGING
+from etcd_resize.planning.recovery.survivors import (
     find_current_members,
     indicates_host_problem,
     is_current_cluster,
     may_have_hidden_quorum,
 )
-from etcd_resize.planning.recovery.staging import SECONDS_AFTER_STAGING
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
 
 UPLOAD_REMEDY = "check that its subnet may write to the bucket"

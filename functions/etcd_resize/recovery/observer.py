@@ -32,7 +32,7 @@ from etcd_resize.planning.recovery.plans import (
     find_too_old_to_stop_error,
     mark_unknown_if_unwritable,
 )
-from etcd_resize.planning.recovery.sources import is_current_cluster
+from etcd_resize.planning.recovery.survivors import is_current_cluster
 from etcd_resize.recovery.preparation import DataPreparation
 
 logger = logging.getLogger(__name__)

@@ -25,7 +25,7 @@ from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.patroni import get_demotion_wait
 from etcd_resize.planning.recovery.phases import PreparedData, is_continuation
 from etcd_resize.planning.recovery.plans import SurvivingMembers
-from etcd_resize.planning.recovery.sources import find_abandoned_members, find_members_with_data
+from etcd_resize.planning.recovery.survivors import find_abandoned_members, find_members_with_data
 from etcd_resize.recovery.member_data import MemberDataClient
 
 _T = TypeVar("_T")

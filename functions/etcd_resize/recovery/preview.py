@@ -24,12 +24,12 @@ from etcd_resize.planning.recovery.phases import (
     should_resume_old_cluster,
 )
 from etcd_resize.planning.recovery.plans import find_running_members, has_quorum_without_unreachable
-from etcd_resize.planning.recovery.sources import (
+from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
+from etcd_resize.planning.recovery.survivors import (
     check_some_disk_has_room,
     find_intact_majority_error,
     find_members_with_data,
 )
-from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
 from etcd_resize.recovery.member_data import UploadFailed
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation

@@ -63,7 +63,7 @@ from etcd_resize.planning.recovery.fencing import find_instances_to_leave_runnin
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers, plan_stop_members
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
-from etcd_resize.planning.recovery.sources import (
+from etcd_resize.planning.recovery.survivors import (
     find_members_with_data,
     indicates_damaged_data,
     indicates_host_problem,

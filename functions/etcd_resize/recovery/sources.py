@@ -43,7 +43,7 @@ from etcd_resize.planning.recovery.plans import (
     select_candidate_snapshots,
 )
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
-from etcd_resize.planning.recovery.sources import (
+from etcd_resize.planning.recovery.survivors import (
     describe_unreadable_database,
     find_abandoned_members,
     find_members_with_data,

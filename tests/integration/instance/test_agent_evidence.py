@@ -16,7 +16,7 @@ from etcd_resize.errors import Retryable
 from etcd_resize.instance import agent
 from etcd_resize.instance.agent import build_join_command
 from etcd_resize.model.instance_status import READY, InstanceStatus
-from etcd_resize.planning.recovery.sources import indicates_damaged_data
+from etcd_resize.planning.recovery.survivors import indicates_damaged_data
 from playground.host.waiting import wait_until
 from tests.support.fakes.builders.snapshots import build_snapshot
 from tests.support.fakes.instance import (

@@ -25,7 +25,7 @@ from etcd_resize.instance.agent import (
 )
 from etcd_resize.instance.instance_files import RUNTIME_DIR
 from etcd_resize.model.instance_status import STAGING_FAILED, STAGING_READY, STAGING_RUNNING, StagingResult
-from etcd_resize.planning.recovery.sources import may_indicate_damaged_data
+from etcd_resize.planning.recovery.survivors import may_indicate_damaged_data
 from playground.host.waiting import wait_until
 from playground.machines import machines
 from tests.support.fakes.services import in_process_proxy

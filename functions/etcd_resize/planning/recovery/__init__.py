@@ -1,8 +1,8 @@
 """Plan repairs and restores, and the changes that they make in the data. This package does no I/O.
 
-- ``plans``: stop the members for a recovery, and choose the newest data.
+- ``plans``: stop the members for a recovery, and rank the sources among which ``recovery.sources`` chooses.
 - ``phases``: decide the next step of a recovery, and compute the stored state of each phase.
-- ``sources``: decide whose data is usable, lost or unknown.
+- ``survivors``: decide whose data is usable, lost or unknown.
 - ``data_loss``: decide whether an operation may go on without some data.
 - ``snapshot_lineage``: decide which snapshots a recovery has made obsolete.
 - ``fencing``: decide which instances of the old cluster may be left running.

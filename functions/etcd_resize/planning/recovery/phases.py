@@ -37,13 +37,13 @@ from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.health.startup import PendingStart, is_first_member_merely_slow
 from etcd_resize.planning.recovery.fencing import find_unstopped_instances
 from etcd_resize.planning.recovery.plans import SurvivingMembers, sort_stopped_members_by_revision
-from etcd_resize.planning.recovery.sources import (
+from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
+from etcd_resize.planning.recovery.survivors import (
     find_intact_majority_error,
     find_members_with_data,
     get_last_effective_recovery,
     is_current_cluster,
 )
-from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.plans import SurvivingMembers
-from etcd_resize.planning.recovery.sources import (
+from etcd_resize.planning.recovery.survivors import (
     indicates_damaged_data,
     indicates_host_problem,
     is_current_cluster,

@@ -35,8 +35,8 @@ from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery import fencing, phases, plans, sources, staging
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers
-from etcd_resize.planning.recovery.sources import indicates_damaged_data
 from etcd_resize.planning.recovery.staging import StagingProgress
+from etcd_resize.planning.recovery.survivors import indicates_damaged_data
 from tests.support.fakes.builders.views import build_view
 
 OLD_CLUSTER_ID, NEW_CLUSTER_ID = 7, 8
