@@ -30,6 +30,8 @@ from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.messages.progress import show_progress
 from etcd_resize_cli.repair.state.cluster_connection import create_etcd_proxy_client
 
+FAILED_HOST_CODE = "InternalError"
+"""The error of a stop that counts as the failure of an instance's host or zone. Other server errors are EC2's own."""
 SERVER_ERROR_RETRY_SECONDS = 60.0
 """How long a restart is attempted while EC2 answers with server errors, although it reports no failure of the zone."""
 
@@ -40,7 +42,7 @@ class InstanceControl:
     def __init__(self, account: Account, stack: Stack, console: Console) -> None:
         self._account, self._stack, self._console = account, stack, console
         self.failed_starts: list[RecoverySource] = []
-        """The members that may be stopped only because the calls to start them have failed."""
+        """The members that may be down only because the calls to restart them have failed."""
 
     def list_instances(self, managed: Collection[StoredMember] = ()) -> list[MemberInstance]:
         """Return the members' instances, without the terminated ones unless ``managed`` has them."""
@@ -125,7 +127,7 @@ class InstanceControl:
             if is_explained or time.monotonic() >= deadline:
                 text = f"EC2 cannot {verb} {instance.label} in {instance.zone}: {code}"
                 self._console.print(f"{text}.")
-                if verb == "start" and not is_explained:
+                if not is_explained and (verb == "start" or code != FAILED_HOST_CODE):
                     self.failed_starts.append(
                         RecoverySource(instance.member, problem=text, is_unexamined=True)
                     )

@@ -373,6 +373,7 @@ class Recovery:
             if request.dry_run
             else [UNFINISHED_RECOVERY_NOTE, *client_advice.defer_client_steps(self._remaining_client_steps)]
         )
+        is_continuation = False
         while True:
             try:
                 with report_if_interrupted(*notes):
@@ -387,9 +388,11 @@ class Recovery:
             if "FailedSource" in response:
                 raise _SourceFailedError(response["Refused"], response["FailedSource"])
             if "Refused" in response:
-                raise CommandError(response["Refused"])
+                # A function that fails before it has read the state cannot know that an earlier one has stopped etcd.
+                raise CommandError("\n".join([response["Refused"], *(notes[:1] if is_continuation else ())]))
             if "Unfinished" not in response:
                 return response
+            is_continuation = True
 
     def _get_preview(self, response: RecoveryReply) -> RecoveryPreview | None:
         """Return the preview of the recovery from a response of the provider Lambda function.

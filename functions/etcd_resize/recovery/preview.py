@@ -141,7 +141,7 @@ class RecoveryPreviewer:
                     best, complete_until=max(best.complete_until, lease_summary.last_report_time)
                 )
             except (Refused, Retryable) as reason:
-                # Neither a subnet nor the user's key may keep etcd down, and the confirmation names the consequences.
+                # If the subnet or the KMS key blocks the upload, the leases stay, and the confirmation says so.
                 if is_failed_call(reason) and not (
                     isinstance(reason, UploadFailed) or reason.problem.kind == "key"
                 ):

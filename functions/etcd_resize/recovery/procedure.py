@@ -47,7 +47,7 @@ from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.instance_status import READY, RESTORE_FAILED_PREFIX, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd, Wait
-from etcd_resize.model.records import IDLE, State
+from etcd_resize.model.records import IDLE, RecoveryRecord, State
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS, is_recovery_running
@@ -73,7 +73,7 @@ from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_s
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere, check_stack_owns_cluster
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.preview import RecoveryPreviewer
-from etcd_resize.recovery.sources import RepairSources
+from etcd_resize.recovery.sources import KEEP_LEASES_REMEDY, RepairSources
 from etcd_resize.resources.cluster import resize_cluster
 
 HEARTBEAT_INTERVAL_SECONDS = HEARTBEAT_TIMEOUT_SECONDS / 4
@@ -244,10 +244,7 @@ class _RecoveryProcedure:
             gateway = self._stack.connect_to_endpoints(state.endpoints)
             take_snapshot(self._stack, gateway, choose_snapshot_source(view), last=True)
             needs_final_snapshot = False
-        snapshots = self._stack.services.snapshots.list_snapshot_uris(self._stack.cluster)
-        state = replace(
-            state, recovery=backfill_recovery_record(state.recovery, snapshots, self._clock.time())
-        )
+        state = replace(state, recovery=self._backfill_record(state.recovery))
         self._check_no_update_has_begun(state, self._observation)
         self._write_state_with_heartbeat(
             phases.enter_stopping(state, self._observation, self._request.run_id)
@@ -406,7 +403,7 @@ class _RecoveryProcedure:
             if not self._stack.state.cluster_id:
                 self._handle_failed_bootstrap(step.members[0], reason)
                 return None
-            # The other members are not at fault. A denial still ends the recovery, because an update may mend it.
+            # An outage is no reason to replace members. After a denial, the recovery must end to allow an update.
             if is_outage(reason):
                 raise
             logger.warning("the cluster is working, but not all members have joined: %s", reason)
@@ -482,9 +479,14 @@ class _RecoveryProcedure:
             indicates_host_problem(output) or (source.member and may_be_failed_download)
         ):
             names = ",".join(sorted({*self._request.give_up, *(failed.name for failed in failed_members)}))
-            remedy = (
-                f"correct this on an instance or on its way to S3, and run {REPAIR_COMMAND} again. To discard the"
-                f" data on these instances, and continue from a snapshot on new ones, add --give-up {names}"
+            remedy = f"correct this on an instance, and run {REPAIR_COMMAND} again"
+            if not indicates_host_problem(output):
+                remedy = (
+                    f"check the instances' access to S3, and run {REPAIR_COMMAND} again. {KEEP_LEASES_REMEDY}"
+                )
+            remedy += (
+                ". To discard the data on these instances, and continue from a snapshot on new ones,"
+                f" add --give-up {names}"
             )
             raise Refused(reason.problem.text, remedy) from reason
         if is_damaged or (source.member and not may_be_failed_download):
@@ -510,8 +512,7 @@ class _RecoveryProcedure:
                 return True
         with suppress(EtcdResizeError):  # A later event may hold the lock.
             state = self._stack.state
-            snapshots = self._stack.services.snapshots.list_snapshot_uris(self._stack.cluster)
-            recovery = backfill_recovery_record(state.recovery, snapshots, self._clock.time())
+            recovery = self._backfill_record(state.recovery)
             self._stack.lock.write_state(replace(state, recovery=replace(recovery, last_heartbeat=0.0)))
         return False
 
@@ -602,6 +603,13 @@ class _RecoveryProcedure:
         self._executor.wait_for_interrupted_change()
         if (completed_state := backfill_recovery_phase(lock.state)) != lock.state:
             lock.write_state(completed_state)
+
+    def _backfill_record(self, recovery: RecoveryRecord) -> RecoveryRecord:
+        """Complete a record of release 0.5. Any other record needs no listing of the snapshots, which could fail."""
+        if recovery.started_at or not recovery.number:
+            return recovery
+        snapshots = self._stack.services.snapshots.list_snapshot_uris(self._stack.cluster)
+        return backfill_recovery_record(recovery, snapshots, self._clock.time())
 
     def _poll_instances(self) -> SurvivingMembers:
         """Poll the members' instances, pass their statuses to the executor, and return them."""

@@ -23,7 +23,7 @@ from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.records import State
-from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary, RecoverySource
+from etcd_resize.model.recovery.preview import LEASES_KEEP, UNLISTED_SNAPSHOTS, LeaseSummary, RecoverySource
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.data_loss import (
@@ -104,10 +104,18 @@ class RepairSources:
         abandoned = find_abandoned_members(state)
         # An abandoned member can have the highest revision, because etcd 3.4 does not bump it in a recovery.
         candidates = [source for source in usable if source.member not in abandoned] or usable
-        snapshots, origin = self._list_snapshots(state)
+        try:
+            (snapshots, origin), unlisted = self._list_snapshots(state), []
+        except Refused as reason:
+            snapshots, origin, unlisted = (
+                [],
+                "",
+                [record_failure(RecoverySource(uri=UNLISTED_SNAPSHOTS), reason)],
+            )
         ranking, failures = self._prepare_newest_source(
             _add_completion_times(candidates, snapshots), snapshots
         )
+        failures += unlisted
         # An instance of release 0.5 reports its revision only after the stop, and may then have the newest data.
         is_undecided = any(source.member and not source.revision for source in ranking.sources)
         passed_over = [
@@ -132,7 +140,7 @@ class RepairSources:
     def _list_snapshots(self, state: State) -> tuple[list[RecoverySource], str]:
         """Return the snapshots that the repair may use, and the URI from which the last recovery has started.
 
-        Only the newest few are read. The older ones are candidates only if AWS lets none of those be read.
+        Only the newest few are read. The older ones are candidates only if all of those reads fail.
         """
         services = self._stack.services
         uris = self._preparation.retry(lambda: services.snapshots.list_snapshot_uris(self._stack.cluster))
@@ -198,7 +206,7 @@ class RepairSources:
 
     def _mention_copy(self, source: RecoverySource) -> RecoverySource:
         """Add to the remedy of a snapshot that ``SnapshotCopyBucket`` may have the same data."""
-        if source.member or not (bucket := self._stack.settings.copy_bucket):
+        if not parse_snapshot_time(source.uri) or not (bucket := self._stack.settings.copy_bucket):
             return source
         copy = f"s3://{bucket}/{build_snapshot_copy_key(self._stack.stored_settings.stack_id, source.uri)}"
         advice = f"If it has a copy, etcd-resize restore {format_command(copy)} brings back the same data"

@@ -138,8 +138,8 @@ def test_failed_download_of_the_prepared_data_does_not_discard_its_member(
     world.damaged_data_output = "cannot restore: curl: (22) The requested URL returned error: 503"
     with monkeypatch.context() as patch:
         patch.setattr(world.bucket, "join_snapshot_parts_and_revoke_leases", prepare_for_failing_download)
-        assert "error: 503" in read_refusal(repair, world)
-    repair(world)
+        option = re.search("error: 503.*With (--leases keep)", read_refusal(repair, world))[1]
+        run_command(world, f"repair --yes {option}")
     assert count_writes(world) == NEWEST_WRITES
 
 
@@ -207,6 +207,31 @@ def test_stopped_member_is_started_although_ec2_fails_to_stop_instances(world: S
     account.responses["stop_instances"] = build_error("InternalError", status=500)
     account.run("etcd-resize repair --yes")
     assert count_writes(world) == NEWEST_WRITES
+
+
+def test_snapshots_that_cannot_be_listed_can_be_given_up(
+    world: SimulatedStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fail_calls(monkeypatch, world.bucket, "list_snapshot_uris")
+    run_command(world, find_give_up_command(read_refusal(repair, world)))
+    assert count_writes(world) == NEWEST_WRITES
+
+
+def test_refusal_warns_that_a_loss_does_not_help_if_no_member_can_be_asked(
+    world: SimulatedStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fail_calls(monkeypatch, world.instances, "verify_member_instance")
+    assert re.search("Give nothing up.*--give-up etcd-4,etcd-5", read_refusal(repair, world))
+
+
+def test_silent_member_is_not_passed_over_while_an_outage_of_ec2_prevents_its_restart(
+    world: SimulatedStack,
+) -> None:
+    get_host(world, 4).is_firewalled = True
+    world.synchronize()
+    account = DamagedCluster(world).account
+    account.responses["stop_instances"] = build_error("Unavailable", status=503)
+    assert "etcd-4 may have the newest data" in account.run("etcd-resize repair --yes").error
 
 
 def test_outage_during_the_joins_replaces_no_member(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,7 +25,7 @@ def is_failed_call(error: EtcdResizeError) -> bool:
 
 
 def is_outage(error: EtcdResizeError) -> bool:
-    """Return whether an error comes from a failed call that may succeed later without anybody's help."""
+    """Return whether an error comes from a transient failure of AWS, as opposed to a denial."""
     causes = error.list_causes()
     return error.problem.kind != Forbidden.kind and any(
         isinstance(cause, Unavailable | Unreached) for cause in causes
@@ -47,7 +47,7 @@ def retry_failed_calls(
 ) -> _T:
     """Return the result of a step that is safe to repeat, and repeat it for a while after a failed call to AWS.
 
-    A step can take minutes, so no attempt begins unless one as long as the last would end before ``deadline``, which is
+    A step can take minutes, so it is not retried if less time remains than the previous attempt took. ``deadline`` is
     in monotonic seconds. The last error is raised unchanged.
     """
     retry_until = math.inf

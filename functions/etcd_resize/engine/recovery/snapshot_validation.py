@@ -132,10 +132,11 @@ class RestoreSources:
     def read_newest_snapshot_members(self) -> tuple[str, ...]:
         """Return the etcd members that the newest snapshot lists, each as ``name@host``.
 
-        The result is empty if there is no snapshot, or if it cannot be read.
+        The result is empty if there is no snapshot, or if it cannot be read. The choice of the source then decides
+        whether a repair may go on without it.
         """
-        if newest := self.services.snapshots.find_newest_snapshot(self.settings.cluster):
-            with suppress(Refused):
+        with suppress(Refused):
+            if newest := self.services.snapshots.find_newest_snapshot(self.settings.cluster):
                 return self.services.restore_folder.describe_snapshot(newest[1]).members
         return ()
 

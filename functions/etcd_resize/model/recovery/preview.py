@@ -13,6 +13,8 @@ LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE = "auto", "keep", "revoke"
 LEASE_POLICIES = LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE
 """The policies for the leases in restored data. ``auto`` revokes the leases whose TTL is at most
 ``MAX_LOCK_TTL_SECONDS``, and all of Patroni's. ``keep`` leaves the data unchanged."""
+UNLISTED_SNAPSHOTS = "s3://unlisted"
+"""The name by which ``--give-up`` knows all snapshots while they cannot be listed. Release 0.15 requires the scheme."""
 MAX_LOCK_TTL_SECONDS = 300
 """The longest TTL of a lease that is treated as a lock.
 
@@ -96,6 +98,8 @@ class RecoverySource:
     @property
     def label(self) -> str:
         """Return the name of the source for use in a message."""
+        if self.uri == UNLISTED_SNAPSHOTS:
+            return "a snapshot"
         return f"the member {self.member}" if self.member else f"the snapshot {self.uri}"
 
 

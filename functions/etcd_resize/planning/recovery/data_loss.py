@@ -1,7 +1,7 @@
 """Decide whether a repair, a restore or a deletion may go on without some data.
 
-There is one rule: data is passed over only on evidence about that data, or because the user has given it up. That the
-functions could not ask is no evidence, whether their call was throttled, failed, denied or unanswered.
+There is one rule: data is passed over only on evidence about that data, or because the user has given it up. A call
+to AWS says nothing about the data if it was throttled, failed, denied or unanswered.
 """
 
 from __future__ import annotations
@@ -23,6 +23,10 @@ from etcd_resize.errors import (
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.recovery.preview import RecoverySource
 
+_NEW_MEMBERS_WARNING = (
+    "New members need that call, too. Give nothing up while it fails for all instances,"
+    " because etcd would stay down. "
+)
 REPEAT_ADVICE = "Once that call works, run this command again"
 EXPIRED_SNAPSHOT_ADVICE = (
     "S3 keeps an expired snapshot for seven more days,"
@@ -74,35 +78,38 @@ def check_data_may_be_passed_over(
     is that of an earlier cluster.
     """
     is_current_member = bool(source and source.member and source.member not in abandoned_members)
-    rivals = [other for other in passed_over if not (is_current_member and other.member in abandoned_members)]
-    blocking = find_blocking_sources(source, rivals, give_up)
-    unknown = [other for other in rivals if other.member and not (other.is_damaged or is_current_member)]
+    candidates = [
+        other for other in passed_over if not (is_current_member and other.member in abandoned_members)
+    ]
+    blocking = find_blocking_sources(source, candidates, give_up)
+    unknown = [other for other in candidates if other.member and not (other.is_damaged or is_current_member)]
     names = {*give_up, *(other.name for other in (*blocking, *unknown))}
     if blocking:
-        raise _build_unexamined_data_error(blocking[0], _describe_way_on(source, names))
+        warning = _NEW_MEMBERS_WARNING if blocking[0].member and not is_current_member else ""
+        raise _build_unexamined_data_error(blocking[0], warning + _describe_fallback(source, names))
     if any(member.member not in give_up for member in unknown):
-        raise _build_unknown_data_error(unknown, _describe_way_on(source, names))
+        raise _build_unknown_data_error(unknown, _describe_fallback(source, names))
 
 
-def _build_unexamined_data_error(blocking: RecoverySource, way_on: str) -> Refused:
+def _build_unexamined_data_error(blocking: RecoverySource, fallback: str) -> Refused:
     """Return the refusal to pass over a source for which a call has failed."""
     return Refused(
         f"{blocking.label} may have the newest data, so the repair does not pass it over ({blocking.problem})",
-        f"{blocking.remedy or RETRY_LATER_REMEDY}. {REPEAT_ADVICE}. {way_on}",
+        f"{blocking.remedy or RETRY_LATER_REMEDY}. {REPEAT_ADVICE}. {fallback}",
     )
 
 
-def _build_unknown_data_error(members: Sequence[RecoverySource], way_on: str) -> Refused:
+def _build_unknown_data_error(members: Sequence[RecoverySource], fallback: str) -> Refused:
     """Return the refusal to pass over members that do not say what data they have."""
     reasons = "; ".join(f"{member.member}: {member.problem}" for member in members)
     return Refused(
         f"the newest data may still be on members that the repair cannot use ({reasons})",
         "check these instances for a full disk and their security group for the ports 2378 to 2380, and run"
-        f" {REPAIR_COMMAND} again. {way_on}",
+        f" {REPAIR_COMMAND} again. {fallback}",
     )
 
 
-def _describe_way_on(source: RecoverySource | None, names: Iterable[str]) -> str:
+def _describe_fallback(source: RecoverySource | None, names: Iterable[str]) -> str:
     """Say how to go on without the data of these members and snapshots, and what that loses."""
     if source:
         return (
@@ -110,6 +117,6 @@ def _describe_way_on(source: RecoverySource | None, names: Iterable[str]) -> str
             f" run {REPAIR_COMMAND} --give-up {format_command(','.join(sorted(names)))}"
         )
     return (
-        "There is no usable snapshot. To give up this data, look for an older one with etcd-resize snapshot --list,"
-        f" and run etcd-resize restore with it. {EXPIRED_SNAPSHOT_ADVICE}"
+        "The repair has found no usable snapshot. To give up this data, look for an older one with"
+        f" etcd-resize snapshot --list, and run etcd-resize restore with it. {EXPIRED_SNAPSHOT_ADVICE}"
     )

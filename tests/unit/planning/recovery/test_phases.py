@@ -32,11 +32,20 @@ from etcd_resize.model.records import (
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.recovery import fencing, phases, plans, sources, staging
+from etcd_resize.planning.recovery import fencing, phases, plans, staging
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.staging import StagingProgress
-from etcd_resize.planning.recovery.survivors import indicates_damaged_data
+from etcd_resize.planning.recovery.survivors import (
+    STEADY_UPTIME_SECONDS,
+    check_some_disk_has_room,
+    describe_unreadable_database,
+    find_intact_majority_error,
+    find_members_with_data,
+    get_last_effective_recovery,
+    indicates_damaged_data,
+    is_current_cluster,
+)
 from tests.support.fakes.builders.views import build_view
 
 OLD_CLUSTER_ID, NEW_CLUSTER_ID = 7, 8
@@ -46,7 +55,7 @@ MEMBERS = tuple(
 )
 RUNNING = InstanceStatus(READY, joined=True, upload=UploadResult())
 AT_REST = replace(RUNNING, stopped=True, revision=100)
-STEADY = replace(RUNNING, etcd_uptime_seconds=sources.STEADY_UPTIME_SECONDS)
+STEADY = replace(RUNNING, etcd_uptime_seconds=STEADY_UPTIME_SECONDS)
 DATA = PreparedData(snapshot=RestoreSnapshot("s3://bucket/a.db", "0" * 64, 1000, revision=50))
 REPAIR = RecoveryRequest("etcd/stacks/etcd", "run", min_revision=0)
 
@@ -203,13 +212,13 @@ def test_instance_that_may_be_in_the_new_cluster_is_not_left_running(states: dic
 
 def test_restore_discards_the_old_data_only_once_its_cluster_has_answered(states: dict[str, State]) -> None:
     survivors = ALL_STOPPED.survivors
-    assert [*sources.find_members_with_data(states[BOOTSTRAPPING], survivors)] == [
+    assert [*find_members_with_data(states[BOOTSTRAPPING], survivors)] == [
         "etcd-1",
         "etcd-2",
         "etcd-3",
     ]
-    assert sources.get_last_effective_recovery(states[BOOTSTRAPPING]) == states[IDLE].recovery
-    assert [*sources.find_members_with_data(states[JOINING], survivors)] == ["etcd-1"]
+    assert get_last_effective_recovery(states[BOOTSTRAPPING]) == states[IDLE].recovery
+    assert [*find_members_with_data(states[JOINING], survivors)] == ["etcd-1"]
 
 
 def test_second_recovery_starts_above_the_first_although_no_member_has_its_revisions(
@@ -231,7 +240,7 @@ def test_member_that_starts_from_its_own_data_reaches_the_recorded_revision(stat
 @pytest.mark.parametrize("is_read_only", [False, True])
 def test_unreadable_database_does_not_count_as_damaged_on_a_failing_disk(*, is_read_only: bool) -> None:
     status = replace(RUNNING, fatal_error="invalid database", disk_read_only=is_read_only)
-    assert sources.describe_unreadable_database("etcd-1", status).is_damaged is not is_read_only
+    assert describe_unreadable_database("etcd-1", status).is_damaged is not is_read_only
 
 
 def test_replacing_ends_when_the_new_instances_have_a_cluster(states: dict[str, State]) -> None:
@@ -551,19 +560,19 @@ def test_running_majority_blocks_a_rebuild_only_with_data_and_outside_of_a_recov
     states: dict[str, State], phase: str, status: InstanceStatus, *, is_refused: bool
 ) -> None:
     survivors = observe(status, status, status).survivors
-    assert bool(sources.find_intact_majority_error(states[phase], None, survivors, ())) == is_refused
+    assert bool(find_intact_majority_error(states[phase], None, survivors, ())) == is_refused
 
 
 def test_first_cluster_is_the_current_one_before_its_id_is_stored() -> None:
-    assert sources.is_current_cluster(State(members=MEMBERS), build_view("serving serving serving"))
+    assert is_current_cluster(State(members=MEMBERS), build_view("serving serving serving"))
 
 
 def test_agent_without_a_usable_answer_is_not_taken_for_a_full_disk() -> None:
     unknown = InstanceStatus(UNKNOWN)
-    sources.check_some_disk_has_room(observe(unknown, unknown, unknown).survivors, ())
+    check_some_disk_has_room(observe(unknown, unknown, unknown).survivors, ())
     full = replace(RUNNING, disk_free_bytes=0)
     with pytest.raises(Refused, match="the disks of etcd-1 are full"):
-        sources.check_some_disk_has_room(observe(full, unknown, unknown).survivors, ())
+        check_some_disk_has_room(observe(full, unknown, unknown).survivors, ())
 
 
 @pytest.mark.parametrize(("missing_bytes", "is_staged"), [(0, True), (1, False)])
