@@ -43,11 +43,9 @@ def stream(member: EtcdProcess, monkeypatch: pytest.MonkeyPatch) -> Iterator[Ite
         yield chunks
 
 
-def test_slow_snapshot_is_refused_with_the_command_for_more_memory(stream: Iterator[bytes]) -> None:
+def test_slow_snapshot_is_refused_with_the_parameter_for_more_memory(stream: Iterator[bytes]) -> None:
     time.sleep(TIMEOUT_SECONDS)  # The reader is too slow.
-    with pytest.raises(
-        Refused, match=r"timed out after 2 seconds and \d+ MB: run etcd-resize deploy ProxyMemory="
-    ):
+    with pytest.raises(Refused, match=r"timed out after 2 seconds and \d+ MB: deploy with ProxyMemory="):
         list(stream)
 
 
