@@ -77,9 +77,8 @@ def test_key_guards_all_data_and_never_takes_the_cluster_hostage(
 
     operator.run_and_keep_environment([CONNECT, "etcdctl put /secrets/shop correct-horse", FILL_TWO_PARTS])
     snapshot = take_snapshot(operator)
-    turn_on_bucket_keys(
-        playground, get_bucket(world)
-    )  # From here on, the roles need both encryption contexts.
+    # From here on, the roles need both encryption contexts.
+    turn_on_bucket_keys(playground, get_bucket(world))
     operator.run_commands(
         [
             "etcd-resize snapshot --check",
@@ -293,7 +292,7 @@ def test_whole_life_with_keys_under_a_service_role(
 
     moved = new_world(playground.with_region("eu-west-1"), name)
     printed = operator.run_commands([f"etcd-resize restore s3://{bucket}/ --region eu-west-1 ClusterSize=1"])
-    assert "the new stack has no SnapshotKeyArn" in " ".join(printed.split())
+    assert "this snapshot has a KMS key. The new stack has no SnapshotKeyArn" in " ".join(printed.split())
     assert read_test_keys(moved) == {b"kept"}
     operator.run_commands(["etcd-resize delete --yes --region eu-west-1"])
 
