@@ -92,15 +92,18 @@ test-unit: .venv/stamp .tools/cloud/stamp ## run the tests that need no etcd, no
 test: tools ## run the quick tests, with real etcd and real sam
 	$(TEST) -m "not (ci or extended) and not long"
 
-# Every image's sh has `local` (SC3043). A function's arguments can be optional (SC2119).
-SHELLCHECK_OPTIONS := --external-sources --shell sh --exclude SC3043,SC2119
-
-.PHONY: check
-check: .venv/stamp .tools/checks/stamp ## run the linters, the type checker and the compatibility check
+.PHONY: lint
+lint: .venv/stamp ## check the Python code with ruff, mypy and the import contracts
 	@.venv/bin/ruff check $(SOURCES)
 	@.venv/bin/ruff format --check $(SOURCES)
 	@.venv/bin/mypy
 	@PYTHONPATH=functions .venv/bin/lint-imports --no-logo
+
+# Every image's sh has `local` (SC3043). A function's arguments can be optional (SC2119).
+SHELLCHECK_OPTIONS := --external-sources --shell sh --exclude SC3043,SC2119
+
+.PHONY: check
+check: lint .tools/checks/stamp ## also check the shell scripts, the templates and compatibility
 	@cd $(AGENT) && "$(CURDIR)/.tools/checks/bin/shellcheck" $(SHELLCHECK_OPTIONS) *.sh */*.sh
 	@.tools/checks/bin/shfmt --diff --indent 4 --case-indent $(AGENT)
 	@$(PY) -m scripts.interface

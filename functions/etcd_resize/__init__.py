@@ -18,7 +18,7 @@ this list call those below them:
     instance/          the UserData and the agent of an instance
     model/             the value types that all other packages use
 
-The import-linter contracts in ``pyproject.toml`` enforce this order, and list the modules that the command may import.
+The import-linter contracts in ``.importlinter`` enforce this order, and list the modules that the command may import.
 """
 
 import os

@@ -26,6 +26,7 @@ UNTESTED_COMMANDS = {
     "make client-libraries": "make test-long runs it",
     "make coverage": "it runs make test-unit with a plugin",
     "make help-all": "test_makefile.py runs it",
+    "make lint": "make check runs it",
     "make lock": "its result depends on the package index",
     "make proto": "it needs packages that nothing else does",
     "make test-long": "a release runs it",
