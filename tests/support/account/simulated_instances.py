@@ -8,8 +8,16 @@ from etcd_resize.aws import PROVIDER_TAG
 from tests.support.account.services import REGION, build_error
 from tests.support.account.services.ec2 import Ec2Service, InstanceRecord
 from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.stacks.cloudformation import get_entry_number
 from tests.support.fakes.stacks.stack import FakeStack
+
+MAX_PENDING_SECONDS = 30.0
+FUTILE_START_REASON = {
+    "Code": "Client.InternalError",
+    "Message": "Client.InternalError: Client error on launch",
+}
+"""What EC2 reports for an instance that has stopped again, because its volume's key could not be used."""
 
 
 @dataclass(kw_only=True)
@@ -17,6 +25,7 @@ class _SimulatedInstance(InstanceRecord):
     id: str
     world: FakeStack = field(repr=False)
     is_in_failed_zone: bool = False
+    pending_since: float = 0.0
 
     def set_state(self, state: str) -> None:
         if self.is_in_failed_zone and state not in {self.state, "terminated"}:
@@ -28,12 +37,32 @@ class _SimulatedInstance(InstanceRecord):
         elif state == "stopped":
             self.world.set_power(self.id, is_powered=False)
         elif self.state == "stopped":
-            self.state = "pending"
+            self._begin_start()
+
+    def _begin_start(self) -> None:
+        if self.world.mishaps.strikes(Mishap.NO_CAPACITY, self.id):
+            raise build_error("InsufficientInstanceCapacity", status=500)
+
+        self.state = "pending"
+        self.pending_since = self.world.clock.now
+        self.details.pop("StateReason", None)
+
+    def finish_start(self) -> None:
+        """Boot the pending instance, unless it falls back to ``stopped``."""
+        if self.world.mishaps.strikes(Mishap.FUTILE_START, self.id):
+            self.state = "stopped"
+            self.details["StateReason"] = FUTILE_START_REASON
+        else:
+            self.state = "running"
+            self.world.set_power(self.id, is_powered=True)
 
     def set_protection(self, *, is_protected: bool) -> None:
         (self.world.instances.protect if is_protected else self.world.instances.unprotect)(self.id)
 
     def refresh(self) -> None:
+        if self.state == "pending" and self.world.clock.now >= self.pending_since + MAX_PENDING_SECONDS:
+            self.finish_start()
+
         instances = self.world.instances
         if self.id in instances.terminated:
             self.state = "terminated"
@@ -89,12 +118,11 @@ class SimulatedInstances:
         """Boot the pending instances, and return whether there were any.
 
         The command's threads run one after the other here. A start therefore stays pending until the command turns to
-        another service, so that the instances which it restarts together are also down together.
+        another service or waits, so that the instances which it restarts together are also down together.
         """
         pending = [instance for instance in self._instances.values() if instance.state == "pending"]
         for instance in pending:
-            instance.state = "running"
-            self._world.set_power(instance.id, is_powered=True)
+            instance.finish_start()
         return bool(pending)
 
     def terminate(self, instance_id: str) -> str:

@@ -21,12 +21,13 @@ from etcd_resize.model.instance_status import (
     InstanceStatus,
     StagingResult,
 )
-from etcd_resize.model.membership import Identity, compute_quorum_size
+from etcd_resize.model.membership import Identity, Member, compute_quorum_size
 from etcd_resize.model.records import State
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.resource_inventory import StackResource
 from tests.support.fakes.builders import events
 from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.recovery.mishaps import Mishap, MishapSchedule
 from tests.support.fakes.recovery.recovery_stacks import take_fake_snapshot
 from tests.support.fakes.stacks.cloudformation import get_entry_instance
 from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
@@ -118,8 +119,10 @@ class SimulatedStack(FakeStack):
     before_side_effect: Callable[[], None] = lambda: None
     """A hook that runs before each command to an instance, each write of the stored state, and a command's update."""
     during_staging: Callable[[], object] = lambda: None
+    mishaps: MishapSchedule = field(init=False)
 
     def __post_init__(self) -> None:
+        self.mishaps = MishapSchedule(self.clock)
         write_state = self.bucket.write_state
 
         def write_state_after_hook(prefix: str, state: State, version: str) -> str:
@@ -128,6 +131,7 @@ class SimulatedStack(FakeStack):
 
         self.bucket.write_state = write_state_after_hook  # type: ignore[method-assign]
         super().__post_init__()
+        self.etcd.misses_request = self._does_etcd_miss_request
 
     @property
     def state(self) -> State:
@@ -142,6 +146,20 @@ class SimulatedStack(FakeStack):
     def find_host(self, number: int) -> Host | None:
         """Return the instance of the member with this number, or None if it is terminated."""
         return self.hosts.get(get_entry_instance(self.member_entries[number - 1]))
+
+    # --- Missed requests ---
+
+    def _does_etcd_miss_request(self, member: Member) -> bool:
+        for instance, host in self.hosts.items():
+            if host.machine.identity.peer_url in member.peer_urls and host.runs_etcd:
+                return not host.is_firewalled and self.mishaps.strikes(Mishap.SILENT_ETCD, instance)
+        return False
+
+    def _does_agent_miss_request(self, identity: Identity) -> bool:
+        for instance, machine in self.machines.items():
+            if machine.identity == identity:
+                return self.mishaps.strikes(Mishap.SILENT_AGENT, instance)
+        return False
 
     # --- Data ---
 
@@ -279,10 +297,15 @@ class SimulatedStack(FakeStack):
                     )
                 elif host.failed_restore:
                     statuses[identity] = replace(statuses[identity], last_message=self.damaged_data_output)
+        for identity in statuses:
+            if self._does_agent_miss_request(identity):
+                statuses[identity] = InstanceStatus()
         return statuses
 
     def send_command(self, identity: Identity, text: str) -> None:
         self.before_side_effect()
+        if self._does_agent_miss_request(identity):
+            raise Retryable(f"cannot configure {identity.name}: no answer in time")
         host = next((host for host in self.hosts.values() if host.machine.identity == identity), None)
         if host and host.is_disk_full:
             raise Retryable(f"cannot configure {identity.name}: mktemp: No space left on device")

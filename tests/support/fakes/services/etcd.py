@@ -124,6 +124,10 @@ class FakeCluster:
     """The revision of the members that serve, or 0 if they report none."""
     split: dict[str, tuple[int, int]] = field(default_factory=dict)
     """The cluster ID and the revision of each address that answers for another cluster. Its member must be down."""
+    misses_request: Callable[[Member], bool] = lambda _: False
+    """A hook that decides whether a running member misses one probe, or one request for a snapshot."""
+    stalled: set[int] = field(default_factory=set)
+    """The IDs of the members that miss the current probe."""
 
     @classmethod
     def bootstrap(
@@ -211,7 +215,18 @@ class FakeCluster:
                 return candidate
         return 0
 
+    @contextmanager
+    def stall_members(self) -> Iterator[None]:
+        """Keep the members that miss this probe silent while the block runs."""
+        self.stalled = {member.id for member in self.members if self.misses_request(member)}
+        try:
+            yield
+        finally:
+            self.stalled = set()
+
     def get_health(self, member: Member) -> Health:
+        if member.id in self.stalled:
+            return _replace_cached(DOWN, problem=TIMEOUT_PROBLEM)
         if member.id in self.hidden or self.clock.now < self.defragments_until.get(member.id, 0):
             return DOWN
         if self.is_serving(member):
@@ -265,6 +280,10 @@ class FakeGateway:
 
     def observe_cluster(self, cluster_id: int = 0) -> ClusterView:
         """Return the view. Which of several clusters it shows is decided as in the real client."""
+        with self.cluster.stall_members():
+            return self._observe_clusters(cluster_id)
+
+    def _observe_clusters(self, cluster_id: int) -> ClusterView:
         split = {member.client_urls[0]: member for member in self._list_split_members()}
         if not split:
             return self._observe_own_cluster()
@@ -289,7 +308,7 @@ class FakeGateway:
             replace(member, health=replace(SERVING, leader=member.id, revision=revision))
             for address, (_, revision) in self.cluster.split.items()
             for member in self.cluster.members
-            if address in member.hosts
+            if address in member.hosts and member.id not in self.cluster.stalled
         ]
 
     def _observe_own_cluster(self) -> ClusterView:
@@ -300,7 +319,7 @@ class FakeGateway:
             member
             for member in cluster.members
             if member.started
-            and member.id not in cluster.down | cluster.hidden | cluster.unready
+            and member.id not in cluster.down | cluster.hidden | cluster.unready | cluster.stalled
             and set(member.client_urls) & set(self.endpoints)
         ]
         if not any(not member.is_learner for member in reached):
@@ -398,6 +417,8 @@ class FakeGateway:
         return KeyspaceSummary(revision, 3)
 
     def stream_snapshot(self, source: Member) -> Iterator[bytes]:
+        if self.cluster.misses_request(source):
+            raise Retryable(f"snapshot from {source.label}: no answer in time")
         yield b"half of the data"
         clock = self.cluster.clock
         ends_at = clock.now + self.cluster.snapshot_seconds
