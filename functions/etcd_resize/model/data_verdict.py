@@ -1,0 +1,53 @@
+"""Define the record of the data that a recovery or a deletion may discard.
+
+``planning.data_gate`` is the only module that creates such a record. It is stored before the point of no return, and
+the later steps only read it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, Literal
+
+Reason = Literal["saved", "no-newer", "gone", "damaged", "given-up"]
+"""The reasons for which data may be discarded. There is no other."""
+SAVED: Final = "saved"
+"""A snapshot in the bucket has the data."""
+NO_NEWER: Final = "no-newer"
+"""The data has no write that the kept data lacks."""
+GONE: Final = "gone"
+"""The data no longer exists."""
+DAMAGED: Final = "damaged"
+"""The data is proved to be unreadable."""
+GIVEN_UP: Final = "given-up"
+"""The user has accepted the loss of the data."""
+
+
+@dataclass(frozen=True)
+class Release:
+    """The permission to discard the data of one instance, or to pass over one snapshot."""
+
+    key: str
+    """The ID of the instance, or the URI of the snapshot. A member's name would also fit its successor."""
+    reason: Reason
+    revision: int = 0
+    """The revision of the data, or 0 if it is unknown."""
+
+
+@dataclass(frozen=True)
+class DataVerdict:
+    """The data that an operation may discard, each with its reason."""
+
+    releases: tuple[Release, ...] = ()
+
+    def find_release(self, key: str) -> Release | None:
+        """Return the permission to discard the data of this instance or snapshot, or None if there is none."""
+        return next((release for release in self.releases if release.key == key), None)
+
+    def list_keys(self, reason: Reason) -> tuple[str, ...]:
+        """Return the instances and the snapshots that are released for this reason."""
+        return tuple(release.key for release in self.releases if release.reason == reason)
+
+    def without(self, key: str) -> DataVerdict:
+        """Return a copy that no longer releases this instance, because it is about to receive other data."""
+        return DataVerdict(tuple(release for release in self.releases if release.key != key))

@@ -1,0 +1,84 @@
+"""Test the one function that permits discarding data."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.model.data_verdict import DAMAGED, GIVEN_UP, GONE, NO_NEWER, SAVED, Release
+from etcd_resize.planning.data_gate import Consent, DataCopy, KeptData, judge_data
+
+SILENT = DataCopy("i-1", "etcd-1", problem="it does not answer")
+KEPT = KeptData(100)
+FROM_QUORUM = KeptData(100, is_from_quorum=True)
+NO_CONSENT = Consent()
+
+
+def find_reason(copy: DataCopy, kept: KeptData = KEPT, consent: Consent = NO_CONSENT) -> str | None:
+    judgement = judge_data([copy], kept, consent)
+    release = judgement.verdict.find_release(copy.key)
+    assert judgement.blocking == (() if release else (copy,))
+    return release.reason if release else None
+
+
+@pytest.mark.parametrize(
+    ("copy", "reason"),
+    [
+        (SILENT, None),
+        (replace(SILENT, is_out_of_reach=True), None),
+        (replace(SILENT, revision=101), None),
+        (replace(SILENT, revision=100), NO_NEWER),
+        (replace(SILENT, revision=99, is_diverged=True), None),
+        (replace(SILENT, revision=101, is_diverged=True, is_saved=True), SAVED),
+        (replace(SILENT, is_gone=True), GONE),
+        (replace(SILENT, revision=101, is_damaged=True), DAMAGED),
+    ],
+)
+def test_only_evidence_releases_data(copy: DataCopy, reason: str | None) -> None:
+    assert find_reason(copy) == reason
+
+
+def test_unknown_revision_is_not_older_than_nothing() -> None:
+    assert find_reason(SILENT, KeptData()) is None
+
+
+def test_quorum_covers_a_silent_member_unless_it_has_diverged() -> None:
+    assert find_reason(SILENT, FROM_QUORUM) == SAVED
+    assert find_reason(replace(SILENT, is_diverged=True), FROM_QUORUM) is None
+
+
+def test_consent_names_instances_and_not_members() -> None:
+    assert find_reason(SILENT, consent=Consent(["i-1"])) == GIVEN_UP
+    assert find_reason(SILENT, consent=Consent(["etcd-1", "i-2"])) is None
+    assert find_reason(SILENT, consent=Consent(gives_up_everything=True)) == GIVEN_UP
+
+
+def test_data_that_is_no_newer_does_not_count_as_a_loss() -> None:
+    assert find_reason(replace(SILENT, revision=100), consent=Consent(["i-1"])) == NO_NEWER
+
+
+def test_abandoning_holds_only_while_the_instance_is_out_of_reach() -> None:
+    consent = Consent(abandoned=["i-1"])
+    assert find_reason(replace(SILENT, is_out_of_reach=True), consent=consent) == GIVEN_UP
+    assert find_reason(SILENT, consent=consent) is None
+
+
+def test_stored_verdict_stands_but_a_stored_comparison_is_repeated() -> None:
+    assert find_reason(replace(SILENT, earlier_release=Release("i-1", GIVEN_UP))) == GIVEN_UP
+
+    compared = replace(SILENT, earlier_release=Release("i-1", NO_NEWER, 100))
+    assert find_reason(compared) == NO_NEWER
+    assert find_reason(compared, KeptData(99)) is None
+    assert find_reason(replace(compared, revision=101)) is None
+
+
+def test_stored_verdict_does_not_cover_later_writes() -> None:
+    saved = replace(SILENT, earlier_release=Release("i-1", SAVED, 150))
+    assert find_reason(replace(saved, revision=150)) == SAVED
+    assert find_reason(replace(saved, revision=151)) is None
+
+
+def test_judgement_can_be_printed() -> None:
+    judgement = judge_data([SILENT, DataCopy("i-2", "etcd-2", is_gone=True)], KEPT, NO_CONSENT)
+    assert str(judgement) == "judge the data: i-2 is gone; i-1 must be kept"
