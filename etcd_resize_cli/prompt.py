@@ -1,4 +1,7 @@
-"""Ask the user to confirm a change that cannot be taken back, or give them time to cancel it."""
+"""Ask the user to confirm a change that cannot be taken back, or give them time to cancel it.
+
+The user may take hours to answer, so a confirmation holds only for what it has shown. No other module reads an answer.
+"""
 
 from __future__ import annotations
 
@@ -6,16 +9,117 @@ import os
 import select
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
+from typing import TypeVar
 
+from etcd_resize.errors import EtcdResizeError, Refused, Unavailable
+from etcd_resize.model.records import State
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, find_stack
+from etcd_resize_cli.cloud.s3 import stored_state
 from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.outages import read_through_outage
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terms import Terms, compare_states, compare_terms
 
 ANNOUNCEMENT_SECONDS = 10.0
 """How long the user has to cancel a risky action."""
 MAX_LINE_BYTES = 4096
 CANCELLED_MESSAGE = "cancelled, so the change was not made"
+READ_TIMEOUT_SECONDS = 15.0
+"""How long a failed read of the stack or of its stored state is retried."""
+
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True)
+class Prompt:
+    """A question about a stack, which the user answers with the stack's name."""
+
+    account: Account
+    stack: Stack
+    needs_confirmation: bool
+    """Whether to ask at all. It is false if the user has passed ``--yes``."""
+    action: str = "do this"
+    abort_message: str = "nothing was changed"
+
+    def confirm(self, shown: _T, observe: Callable[[], _T], get_terms: Callable[[_T], Terms]) -> _T:
+        """Ask the user to confirm what the caller has printed, and return the observation to act on.
+
+        ``shown`` is the observation from which the caller has printed it. After the answer, ``observe`` repeats that
+        observation, and must change nothing. ``get_terms`` says what the command would do after either, and why.
+
+        Raise CommandError if the user declines, if the terms are no longer covered, if an update or a recovery has been
+        at work, or if the stack is another one. With ``--yes``, no time passes, so ``shown`` is returned.
+        """
+        if not self.needs_confirmation:
+            return shown
+
+        shown_terms = get_terms(shown)
+        stack_before = self._find_stack()
+        state_before = self._read_state()
+        confirm_with_stack_name(self.stack.name, self.action, self.abort_message)
+
+        try:
+            # The first check keeps the observation away from another stack, and the second covers its duration.
+            differences = self._list_changes(stack_before, state_before)
+            if not differences:
+                current = observe()
+                differences = compare_terms(shown_terms, get_terms(current))
+            if not differences:
+                differences = self._list_changes(stack_before, state_before)
+        except (*denials.CALL_ERRORS, EtcdResizeError, KeyboardInterrupt) as error:
+            error.add_note(f"The check after your answer has not passed, so {self.abort_message}.")
+            raise
+
+        if differences:
+            raise CommandError(_describe_outdated_confirmation(differences, self.abort_message))
+        return current
+
+    def confirm_fixed_terms(self) -> None:
+        """Ask the user to confirm a change whose consequences depend on no observation of the cluster."""
+        self.confirm(Terms(), Terms, lambda terms: terms)
+
+    def _list_changes(self, stack_before: Stack | None, state_before: State | None) -> list[str]:
+        """Return a clause if another operation has been at work on the stack since these were read."""
+        name = self.stack.name
+        stack = self._find_stack()
+        if stack is None or stack_before is None:
+            return [f"the stack {name} has been deleted"]
+        if stack.id != self.stack.id:
+            return [f"the stack {name} has been deleted, and another stack has its name"]
+
+        # An operation may also have begun while the command prepared its question.
+        has_begun = stack.is_changing and not self.stack.is_changing
+        has_changed = (stack.status, stack.updated_at) != (stack_before.status, stack_before.updated_at)
+        if has_begun or has_changed:
+            return [f"another operation has changed the stack, which is now in {stack.status}"]
+
+        return compare_states(state_before, self._read_state())
+
+    def _find_stack(self) -> Stack | None:
+        return read_through_outage(lambda: find_stack(self.account, self.stack.name), READ_TIMEOUT_SECONDS)
+
+    def _read_state(self) -> State | None:
+        """Return the stored state, or None if it is missing, damaged or denied. An outage is an error."""
+        try:
+            return read_through_outage(
+                lambda: stored_state.read_state(self.account, self.stack), READ_TIMEOUT_SECONDS
+            )
+        except Unavailable:
+            raise
+        except (CommandError, Refused) as error:  # A repair or a deletion must work without the state.
+            denials.dismiss(error)
+            return None
+
+
+def _describe_outdated_confirmation(differences: Iterable[str], abort_message: str) -> str:
+    lines = [f"{abort_message}, because your confirmation no longer holds:"]
+    lines += [f"- {difference}" for difference in differences]
+    lines.append("To see how the cluster is now, run etcd-resize status")
+    return "\n".join(lines)
 
 
 def confirm_with_stack_name(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from typing import TypeVar
 
 from botocore.exceptions import ClientError
 from rich.console import Console
@@ -40,7 +41,7 @@ from etcd_resize_cli.diagnosis.remedies import outdated_role
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.prompt import Prompt, confirm_with_stack_name
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
@@ -49,6 +50,9 @@ from etcd_resize_cli.repair.stack import missing_resources, rollback
 from etcd_resize_cli.repair.state import state_repair
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.state.state_repair import Repair, StateDiagnosis
+from etcd_resize_cli.terms import Terms
+
+_T = TypeVar("_T")
 
 
 class StackOperations:
@@ -61,6 +65,16 @@ class StackOperations:
         self.instances = InstanceControl(account, stack, console)
 
     # --- The user ---
+
+    def confirm(
+        self, lines: Iterable[str], shown: _T, observe: Callable[[], _T], get_terms: Callable[[_T], Terms]
+    ) -> _T:
+        """Print what is about to happen, ask the user, and return the observation to act on.
+
+        ``Prompt.confirm`` explains the other arguments, and when the confirmation is refused.
+        """
+        self.console.print("\n".join(lines))
+        return Prompt(self.account, self.stack, self.needs_confirmation).confirm(shown, observe, get_terms)
 
     def print_and_confirm(self, lines: Iterable[str]) -> None:
         """Print what is about to happen. Raise CommandError unless the user confirms it or has passed ``--yes``."""

@@ -28,6 +28,8 @@ class Terminal:
     output: str = ""
     """Both streams, in the order in which they were written."""
     exit_status: int | None = None
+    has_answered_late: bool = False
+    """Whether the command has asked the question that ``create_late_terminal`` waits for."""
 
     @property
     def error(self) -> str:
@@ -51,6 +53,24 @@ def create_terminal(accepts: Callable[[str], bool]) -> Terminal:
     return Terminal(
         lambda output: "etcd" if accepts(output.split("Type the name of the stack")[-2]) else "no"
     )
+
+
+def create_late_terminal(meanwhile: Callable[[], object], question: str = "") -> Terminal:
+    """Create a terminal whose user confirms one question only after ``meanwhile`` has changed the world.
+
+    That is the first question whose text contains ``question``. Earlier ones are confirmed, and later ones declined.
+    """
+
+    def answer(output: str) -> str:
+        if terminal.has_answered_late:
+            return "no"
+        if question in output.split("Type the name of the stack")[-2]:
+            terminal.has_answered_late = True
+            meanwhile()
+        return "etcd"
+
+    terminal = Terminal(answer)
+    return terminal
 
 
 class _Stream(io.TextIOBase):
