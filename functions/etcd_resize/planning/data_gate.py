@@ -70,6 +70,8 @@ class KeptData:
     revision: int = 0
     is_from_quorum: bool = False
     """Whether a quorum has provided the data. It then covers every member that has not diverged, even a silent one."""
+    is_permanent: bool = False
+    """Whether the data is in a snapshot that never expires, so that what it covers counts as saved for good."""
 
 
 @dataclass(frozen=True)
@@ -118,7 +120,7 @@ def _find_reason(copy: DataCopy, kept: KeptData, consent: Consent) -> Reason | N
     if copy.is_saved or (kept.is_from_quorum and not copy.is_diverged):
         return SAVED
     if not copy.is_diverged and 0 < _get_revision(copy) <= kept.revision:
-        return NO_NEWER
+        return SAVED if kept.is_permanent else NO_NEWER
     if copy.is_damaged:
         return DAMAGED
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from etcd_resize.engine.comparison import find_divergences
+from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable, Unreached
@@ -24,7 +25,6 @@ from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.comparison import SPLIT_HELP
-from etcd_resize.recovery.member_data import MemberDataClient
 
 MAX_WRITE_ATTEMPTS = 5
 """How often the health history is read and written, if health checks keep changing it in between."""

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TypeVar
 
 from etcd_resize.engine.recovery.failed_calls import retry_failed_calls
+from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.engine.recovery.snapshot_validation import RestoreSources
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, UnusableSource
@@ -26,7 +27,6 @@ from etcd_resize.planning.recovery.patroni import get_demotion_wait
 from etcd_resize.planning.recovery.phases import PreparedData, is_continuation
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.survivors import find_abandoned_members, find_members_with_data
-from etcd_resize.recovery.member_data import MemberDataClient
 
 _T = TypeVar("_T")
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from etcd_resize.engine.recovery.failed_calls import is_failed_call
+from etcd_resize.engine.recovery.member_data import UploadFailed
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused, Retryable
 from etcd_resize.model.records import State
@@ -30,7 +31,6 @@ from etcd_resize.planning.recovery.survivors import (
     find_intact_majority_error,
     find_members_with_data,
 )
-from etcd_resize.recovery.member_data import UploadFailed
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.sources import KEEP_LEASES_REMEDY, RepairSources

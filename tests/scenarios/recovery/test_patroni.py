@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.recovery.preview import LeaseSummary, RecoveryPreview
-from etcd_resize.recovery.member_data import MemberDataClient
 from tests.support.fakes.builders import events
 from tests.support.fakes.recovery.recovery_stacks import (
     create_damaged_stack,

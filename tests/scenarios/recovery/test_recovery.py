@@ -11,6 +11,7 @@ import bcrypt
 import pytest
 from cryptography import x509
 
+from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.errors import Refused, Retryable, Unfinished
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers import health
@@ -23,7 +24,6 @@ from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery.preview import LeaseSummary, RecoveryPreview, RecoverySource
 from etcd_resize.recovery import procedure
-from etcd_resize.recovery.member_data import MemberDataClient
 from tests.support.fakes.builders import events
 from tests.support.fakes.recovery.recovery_stacks import (
     SNAPSHOT_URI,
