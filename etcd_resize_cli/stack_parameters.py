@@ -155,6 +155,12 @@ class StackParameters(Mapping[str, str]):
         return "SnapshotRate" in self and not self.snapshot_rate
 
     @property
+    def lacks_snapshot_age_limit(self) -> bool:
+        """Return whether the snapshots are known to have a ``cron`` schedule, and no maximum age."""
+        has_cron_schedule = self.snapshot_rate.startswith("cron")
+        return has_cron_schedule and bool(re.fullmatch(r"0+(\.0*)?", self.get("SnapshotMaxAgeHours", "")))
+
+    @property
     def snapshot_retention_days(self) -> float:
         """Return how long the bucket keeps a snapshot, or 0 if that is unknown."""
         return float(self.get("SnapshotRetentionDays", 0))

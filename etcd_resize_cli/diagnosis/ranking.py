@@ -61,10 +61,7 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
         # With an expired CA, the other findings are its symptoms, and their remedies would contradict the way out.
         return [dead_end] if dead_end.kind == "ca-expired" else [dead_end, *others]
     findings += stack.check_alarms(situation, has_other_findings=bool(findings))
-    findings += network.check_clients_are_admitted(situation)
-    findings += stack.check_zone_tolerance(situation)
-    findings += stack.check_alarm_topic(situation)
-    findings += stack.check_snapshot_rate(situation.parameters)
+    findings += _run_configuration_checks(situation)
     if quorum.explain_why_repair_should_wait(situation):
         # A missing rule can be the very cause that has to be removed first.
         causes = [*divergence.check_diverged_members(situation), *network.check_cluster_rules(situation)]
@@ -83,7 +80,10 @@ def find_dead_end(situation: Situation) -> Finding | None:
 
 
 def _run_checks(situation: Situation) -> Iterator[Finding]:
-    """Yield the findings of all checks. A finding ranks above those whose remedies need it to be fixed."""
+    """Yield what is wrong with the cluster now. A finding ranks above those whose remedies need it to be fixed.
+
+    Each of these findings may be the cause of an alarm, so ``status`` then does not say that an alarm's cause is over.
+    """
     has_report = bool(situation.report.state)
     yield from network.check_cluster_rules(situation)
     yield from _run_member_check(divergence.check_diverged_members, situation)
@@ -133,6 +133,15 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from database.check_database_fits_memory(situation)
     if situation.report_error:
         yield Finding.from_problem(situation.report_error)
+
+
+def _run_configuration_checks(situation: Situation) -> Iterator[Finding]:
+    """Yield the risks in the stack's configuration. They rank last, and never count as the cause of an alarm."""
+    yield from network.check_clients_are_admitted(situation)
+    yield from stack.check_zone_tolerance(situation)
+    yield from stack.check_alarm_topic(situation)
+    yield from stack.check_snapshot_rate(situation.parameters)
+    yield from stack.check_snapshot_age_limit(situation.parameters)
 
 
 def _run_member_check(

@@ -13,7 +13,7 @@ from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize.planning.health.comparison import SPLIT_HELP
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment.messages.preview import find_replaced_member_numbers
-from etcd_resize_cli.diagnosis.checks.stack import check_snapshot_rate
+from etcd_resize_cli.diagnosis.checks.stack import check_snapshot_age_limit, check_snapshot_rate
 from etcd_resize_cli.stack_parameters import StackParameters
 
 SMALLEST_REDUNDANT_SIZE = 3
@@ -45,11 +45,16 @@ def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
 
 
 def describe_empty_values(before: StackParameters, values: StackParameters) -> Iterator[str]:
-    """Yield a description for each of the ``values`` that turns a protection off by being empty.
+    """Yield a description for each of the ``values`` that turns a protection off by being empty or 0.
 
     ``before`` holds the current parameters, and is empty for a new stack.
     """
     yield from (f"{finding}." for finding in check_snapshot_rate(values))
+
+    if "SnapshotRate" in values or "SnapshotMaxAgeHours" in values:
+        after = StackParameters({"SnapshotMaxAgeHours": "0", **before, **values})
+        yield from (f"{finding}." for finding in check_snapshot_age_limit(after))
+
     for name, effect in EFFECTS_OF_EMPTYING.items():
         if before.get(name) and values.get(name) == "":
             yield f"With an empty {name}, {effect}. Its value before this update is {before[name]}."

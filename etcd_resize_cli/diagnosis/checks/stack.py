@@ -176,3 +176,15 @@ def check_snapshot_rate(parameters: StackParameters) -> Iterator[Finding]:
             "deploy with 'SnapshotRate=rate(1 hour)', or with SnapshotRate=off if that is intended",
             severity=Severity.WARNING,
         )
+
+
+def check_snapshot_age_limit(parameters: StackParameters) -> Iterator[Finding]:
+    """Report a ``cron`` schedule without a maximum age, with which ``SnapshotAgeAlarm`` never fires."""
+    if parameters.lacks_snapshot_age_limit:
+        yield Finding(
+            "snapshot",
+            "no alarm fires if the snapshots stop, because SnapshotRate is a cron schedule and"
+            " SnapshotMaxAgeHours is 0",
+            "set SnapshotMaxAgeHours to twice the schedule's longest interval, like 48 for a daily one",
+            severity=Severity.WARNING,
+        )

@@ -16,6 +16,7 @@ from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, REGION, bu
 
 TOPIC = f"arn:aws:sns:{REGION}:{ACCOUNT_ID}:on-call"
 SUBSCRIBED = {"SubscriptionsConfirmed": "1"}
+DAILY = "cron(0 3 * * ? *)"
 UNUSED_OR_SET_BY_THE_STACK = {"AutomaticReplacement", "TlsGeneration"}
 
 
@@ -93,6 +94,37 @@ def test_each_advised_value_ends_the_warning(choice: int) -> None:
     account = create_account(SnapshotRate="")
     assignments = re.findall(r"with ('Snap[^']+'|Snap\S+)", account.run("etcd-resize status").stdout)
     assert account.run(f"etcd-resize deploy {assignments[choice]}").exit_status == 0
+    assert account.run("etcd-resize status").stdout.startswith("etcd is fine")
+
+
+@pytest.mark.parametrize(
+    ("rate", "hours", "command", "warns"),
+    [
+        (DAILY, "0", "status", True),
+        (DAILY, "00", "status", True),
+        (DAILY, "48", "status", False),
+        ("rate(1 hour)", "0", "status", False),
+        ("off", "0", "status", False),
+        ("rate(1 hour)", "0", f"deploy 'SnapshotRate={DAILY}'", True),
+        ("rate(1 hour)", "48", f"deploy 'SnapshotRate={DAILY}'", False),
+        ("rate(1 hour)", "48", f"deploy --stack new --dry-run 'SnapshotRate={DAILY}'", True),
+        (DAILY, "48", "deploy --dry-run SnapshotMaxAgeHours=0", True),
+    ],
+)
+def test_cron_schedule_without_a_maximum_age_is_a_warning(
+    rate: str, hours: str, command: str, *, warns: bool
+) -> None:
+    terminal = create_account(SnapshotRate=rate, SnapshotMaxAgeHours=hours).run(f"etcd-resize {command}")
+    assert terminal.exit_status == 0, terminal.output
+    assert terminal.output.count("no alarm fires if the snapshots stop") == warns
+
+
+def test_advised_maximum_age_ends_the_warning() -> None:
+    account = create_account(SnapshotRate=DAILY, SnapshotMaxAgeHours="0")
+    (warning,) = json.loads(account.run("etcd-resize status --json").stdout)["warnings"]
+    ((name, hours),) = re.findall(r"set (\w+) .* like (\d+)", warning)
+
+    assert account.run(f"etcd-resize deploy {name}={hours}").exit_status == 0
     assert account.run("etcd-resize status").stdout.startswith("etcd is fine")
 
 
