@@ -14,6 +14,8 @@ FILE_SCHEME = "file://"
 INCLUDE_KEY = "$include"
 MAX_PARAMETERS, MAX_STRING_LENGTH = 1000, 30_000
 """The limits of a setting. CloudFormation accepts only 200 parameters, with 4,096 characters in each."""
+LIST_PARAMETERS = frozenset({"SubnetIds", "RouteTableIds", "ExistingEndpoints", "TlsAuthorities", "Members"})
+"""The parameters whose items are separated by commas. Quotes would not make a list with spaces valid."""
 _NAME = r"""(?P<name>[A-Za-z0-9]+|"[A-Za-z0-9]+"|'[A-Za-z0-9]+')"""
 _VALUE = r"""(?P<value>"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?P<unquoted>(?:\\.|[^ "\\])+))"""
 _SHORT_FORM_PATTERN = re.compile(rf"\s* {_NAME}={_VALUE}")
@@ -178,15 +180,22 @@ def _split_overrides(text: str) -> Iterator[tuple[str, str]]:
     if rest and is_long_form:
         raise ValueError(
             f"sam would not read {rest.strip()!r} as it is written: give each parameter of this string the form"
-            " ParameterKey=Name,ParameterValue=Value, and put a value with spaces in quotes"
+            f" ParameterKey=Name,ParameterValue=Value, and {_advise_on_spaces(name, 'ParameterValue=')}"
         )
     if rest and name:
         raise ValueError(
-            f"sam would ignore {rest.strip()!r} after {name}: separate parameters with a space, and put a value with"
-            f' spaces in quotes, like {name}="a b"'
+            f"sam would ignore {rest.strip()!r} after {name}: separate parameters with a space, and"
+            f" {_advise_on_spaces(name, f'{name}=')}"
         )
     if rest:
         raise ValueError(f"{text!r} does not have the form Name=Value")
+
+
+def _advise_on_spaces(name: str, prefix: str) -> str:
+    """Return how to write a parameter's value so that sam does not cut it off. The example begins with ``prefix``."""
+    if _unquote(name) in LIST_PARAMETERS:
+        return f"write a list with commas and without spaces, like {prefix}a,b,c"
+    return f'put a value with spaces in quotes, like {prefix}"a b"'
 
 
 def _split_tags_like_sam(text: str) -> list[tuple[str, str]]:

@@ -28,17 +28,20 @@ FORMAT_VERSION = 0.1
 GLOBAL_KEYS = ("stack_name", "region", "profile")
 """The settings with which all commands of sam find the stack. ``sam list`` does not read the section ``deploy``."""
 OVERRIDES_PLACEHOLDER = """\
-# For a new stack without that command, uncomment this list, and fill in the values of your VPC.
-# docs/guides/deployment-tools.md#sam-alone shows how to find them.
+# For a new stack without `etcd-resize samconfig --save`, uncomment this list, and replace all dots.
+# docs/guides/deployment-tools.md#sam-alone shows how to find the values of your VPC.
 # parameter_overrides = [
-#     "ClusterSize=3",
-#     "VpcId=vpc-...",
-#     "SubnetIds=subnet-...,subnet-...,subnet-...",
-#     "RouteTableIds=rtb-...",
-#     "ClientCidr=172.31.0.0/16",
+#     "ClusterSize=3",  # An odd number.
+#     "VpcId=vpc-...",  # It cannot be changed later.
+#     "SubnetIds=subnet-...,subnet-...,subnet-...",  # Use commas: sam ignores everything after a space.
+#     "RouteTableIds=rtb-...",  # The route tables of these subnets, also with commas.
+#     "ClientCidr=...",  # The addresses of your clients, like 10.0.0.0/16.
 # ]
 """
-"""The comment in the shipped file that a saved list replaces. If the user has edited the comment, it is kept."""
+"""The comment in the shipped file that a saved list replaces. If the user has edited the comment, it is kept.
+
+Saved files lack these lines, so a release that edits them in place causes a merge conflict in each user's clone.
+"""
 
 
 def format_tags(tags: Mapping[str, str]) -> list[str]:
@@ -170,8 +173,7 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
     try:
         text = content.decode().replace("\r\n", "\n")
         if OVERRIDES_KEY in changes:
-            header = f"[{name}.deploy.parameters]\n"
-            text = text.replace(header + OVERRIDES_PLACEHOLDER, header)
+            text = _remove_placeholder(text, name)
         for section, settings in group_by_section(changes).items():
             text = _add_settings(text, name, section, settings)
     except (TOMLKitError, ValueError) as error:
@@ -185,6 +187,15 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
     except OSError as error:
         temporary.unlink(missing_ok=True)
         raise CommandError(f"cannot write {file}: {error.strerror}") from error
+
+
+def _remove_placeholder(text: str, name: str) -> str:
+    """Return a TOML document without ``OVERRIDES_PLACEHOLDER``, if that is in the environment's section ``deploy``."""
+    before, _, after = text.partition(OVERRIDES_PLACEHOLDER)
+    headers = [line.strip() for line in before.splitlines() if line.startswith("[")]
+    if headers and headers[-1] == f"[{name}.deploy.parameters]":
+        return before + after
+    return text
 
 
 def _format_pairs(pairs: Mapping[str, str]) -> list[str]:

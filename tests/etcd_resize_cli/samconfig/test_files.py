@@ -248,6 +248,10 @@ def test_sam_reads_the_values_of_a_pasted_line(tmp_path: Path) -> None:
     [
         ('["EtcdOptions=a=1 max-txn-ops=2"]', "sam would ignore 'max-txn-ops=2' after EtcdOptions"),
         ('"SubnetIds=a, b"', "sam would ignore 'b' after SubnetIds"),
+        ('["SubnetIds=a b c"]', "with commas and without spaces, like SubnetIds=a,b,c"),
+        ('["RouteTableIds=a b"]', "with commas and without spaces, like RouteTableIds=a,b,c"),
+        ('"ParameterKey=SubnetIds,ParameterValue=a b"', "with commas and without spaces"),
+        ('["SnapshotRate=rate(2 hours)"]', 'in quotes, like SnapshotRate="a b"'),
         ('"ClusterSize=3 RestoreFrom="', 'write RestoreFrom=""'),
         (r'"ClusterSize=3\nTls=off"', "line break or tab after ClusterSize"),
         ('"ClusterSize = 3"', "does not have the form Name=Value"),

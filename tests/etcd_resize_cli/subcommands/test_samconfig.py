@@ -123,6 +123,17 @@ def test_shipped_file_sets_no_parameter_until_its_list_is_uncommented() -> None:
     assert names == ["ClusterSize", "VpcId", "SubnetIds", "RouteTableIds", "ClientCidr"]
 
 
+def test_only_the_size_is_filled_in_in_the_commented_list() -> None:
+    """A value that looks complete stays, although it may not fit the user's VPC."""
+    items = re.findall(r'(?m)^# +"(.+?)",', SHIPPED)
+    assert [item for item in items if "..." not in item] == ["ClusterSize=3"]
+
+
+def test_save_of_another_environment_keeps_the_commented_list(run: Run, file: Path) -> None:
+    assert run("--save", "--config-env", "prod", "--stack", "prod")[0] == 0
+    assert writer.OVERRIDES_PLACEHOLDER in file.read_text(encoding="utf-8")
+
+
 def test_save_replaces_the_commented_list(run: Run, file: Path) -> None:
     run("--save")
     saved = file.read_text(encoding="utf-8")
@@ -136,13 +147,31 @@ def test_save_keeps_a_commented_list_that_the_user_has_edited(run: Run, file: Pa
     assert "vpc-mine" in file.read_text(encoding="utf-8")
 
 
-def test_git_merges_the_shipped_file_into_a_saved_file_of_the_last_release(run: Run, file: Path) -> None:
-    base = file.with_name("base.toml")
-    for path in (base, file):
-        path.write_text(read_archive_files(list_release_archives()[-1])["samconfig.toml"], encoding="utf-8")
-    assert run("--save", role=PREFIX_ROLE)[0] == 0
+def run_git(*arguments: str) -> None:
+    identity = ("-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false")
+    subprocess.run(["git", *identity, *arguments], check=True, capture_output=True)
+
+
+@pytest.mark.parametrize("role", [ROLE, PREFIX_ROLE], ids=["default role", "role with a prefix"])
+@pytest.mark.parametrize("release", [-2, -1], ids=["release before the last", "last release"])
+def test_git_merges_the_shipped_file_into_a_saved_file_of_a_release(
+    run: Run, file: Path, release: int, role: ServiceRole
+) -> None:
+    released = read_archive_files(list_release_archives()[release])["samconfig.toml"]
+    run_git("init")
+    for text in (released, SHIPPED):
+        file.write_text(text, encoding="utf-8")
+        run_git("add", file.name)
+        run_git("commit", "--allow-empty", "--message", "release")
+    run_git("tag", "new")
+    run_git("reset", "--hard", "HEAD~")
+
+    # Each release's `--save` removes the commented list of that release.
+    file.write_text(re.sub(r"(?ms)^# For a new stack without.*?^# \]\n", "", released), encoding="utf-8")
+    assert run("--save", role=role)[0] == 0
     saved = parse_settings(file.read_text(encoding="utf-8"))
-    subprocess.run(["git", "merge-file", file, base, ROOT / "samconfig.toml"], check=True)
+
+    run_git("merge", "--autostash", "new")
     assert parse_settings(file.read_text(encoding="utf-8")) == saved
 
 

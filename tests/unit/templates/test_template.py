@@ -33,6 +33,7 @@ from etcd_resize.model.etcd_options import STACK_MANAGED_VARIABLES
 from etcd_resize.model.membership import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, VoterCheck
 from etcd_resize.model.records import State
 from etcd_resize.planning.maintenance.check_memory import NEW_STACK_MB
+from etcd_resize_cli.templates import TemplateEvaluator
 from playground.host.tools import ROOT
 from tests.support.checkout.templates import load_template
 from tests.support.fakes.builders import events
@@ -721,3 +722,38 @@ def test_the_alarm_counts_invocations_that_lambda_has_ended(line: str, *, matche
     pattern = load_template(ROOT / "watch.yaml")["Resources"]["FailedSteps"]["Properties"]["FilterPattern"]
     terms = re.findall(r'\?"([^"]+)"', pattern)
     assert any(term in line for term in terms) == matches
+
+
+@pytest.mark.parametrize(
+    ("size", "subnets", "client_cidr", "expected"),
+    [
+        ("3", ["a", "b", "c"], "10.0.0.0/16", "none"),
+        ("1", ["a"], "10.0.0.0/16", "none"),
+        ("3", ["a"], "10.0.0.0/16", r"SubnetIds has only one subnet.* with commas .*\. Other warnings: none"),
+        ("5", ["a"], "", r"the stack admits no client.*\. SubnetIds has only one .*\. Other warnings: none"),
+    ],
+)
+def test_output_warns_if_all_members_share_a_subnet(
+    size: str, subnets: list[str], client_cidr: str, expected: str
+) -> None:
+    """sam keeps only the first of several subnets that are separated by spaces, and reports no error."""
+    values: dict[str, Any] = {
+        "ClusterSize": size,
+        "SubnetIds": subnets,
+        "ClientCidr": client_cidr,
+        "ClientSecurityGroupId": "",
+        "Cluster.Warnings": "none",
+    }
+    warnings = TemplateEvaluator(TEMPLATE, values).evaluate(TEMPLATE["Outputs"]["Warnings"]["Value"])
+    assert re.fullmatch(expected, warnings)
+
+
+@pytest.mark.parametrize("subnet_count", range(1, MAX_CLUSTER_SIZE + 1))
+def test_members_take_the_subnets_in_turn(subnet_count: int) -> None:
+    subnets = [f"subnet-{number}" for number in range(subnet_count)]
+    values: dict[str, Any] = {"SubnetIds": subnets}
+    evaluator = TemplateEvaluator(TEMPLATE, values)
+
+    for index in range(MAX_CLUSTER_SIZE):
+        parameters = RESOURCES[f"Member{index + 1}"]["Properties"]["Parameters"]
+        assert evaluator.evaluate(parameters["SubnetId"]) == subnets[index % subnet_count]

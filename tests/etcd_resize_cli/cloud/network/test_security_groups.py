@@ -204,6 +204,7 @@ def test_real_rules_decide_whether_no_client_is_admitted(
 @pytest.mark.parametrize("parameter", ["", "ClientCidr", "ClientSecurityGroupId"])
 def test_output_warns_unless_a_parameter_admits_clients(parameter: str) -> None:
     values = {"ClientCidr": "", "ClientSecurityGroupId": "", parameter: "set", "Cluster.Warnings": "others"}
+    values["ClusterSize"] = "1"
     template = read_template()
     warnings = TemplateEvaluator(template, values).evaluate(template["Outputs"]["Warnings"]["Value"])
     assert warnings.endswith("others")
