@@ -9,9 +9,10 @@ import os
 import select
 import sys
 import time
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 from etcd_resize.errors import EtcdResizeError, Refused, Unavailable
@@ -22,7 +23,7 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.outages import read_through_outage
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.terms import Terms, compare_states, compare_terms
+from etcd_resize_cli.terms import Consequence, Terms, compare_states, compare_terms
 
 ANNOUNCEMENT_SECONDS = 10.0
 """How long the user has to cancel a risky action."""
@@ -57,57 +58,102 @@ class Prompt:
         if not self.needs_confirmation:
             return shown
 
-        shown_terms = get_terms(shown)
-        stack_before = self._find_stack()
-        state_before = self._read_state()
+        baseline = _Baseline(self.account, self.stack.name, self.stack)
         confirm_with_stack_name(self.stack.name, self.action, self.abort_message)
-
-        try:
-            # The first check keeps the observation away from another stack, and the second covers its duration.
-            differences = self._list_changes(stack_before, state_before)
-            if not differences:
-                current = observe()
-                differences = compare_terms(shown_terms, get_terms(current))
-            if not differences:
-                differences = self._list_changes(stack_before, state_before)
-        except (*denials.CALL_ERRORS, EtcdResizeError, KeyboardInterrupt) as error:
-            error.add_note(f"The check after your answer has not passed, so {self.abort_message}.")
-            raise
-
-        if differences:
-            raise CommandError(_describe_outdated_confirmation(differences, self.abort_message))
-        return current
+        return baseline.observe_again(get_terms(shown), observe, get_terms, self.abort_message)
 
     def confirm_fixed_terms(self) -> None:
         """Ask the user to confirm a change whose consequences depend on no observation of the cluster."""
         self.confirm(Terms(), Terms, lambda terms: terms)
 
-    def _list_changes(self, stack_before: Stack | None, state_before: State | None) -> list[str]:
-        """Return a clause if another operation has been at work on the stack since these were read."""
-        name = self.stack.name
+
+@contextmanager
+def check_after_countdown(
+    account: Account,
+    name: str,
+    describe_risks: Callable[[], Iterable[str]],
+    shown: Sequence[str],
+    *,
+    wait: bool,
+) -> Iterator[None]:
+    """Treat the silence of the user during the block's ``announce_risks`` like a confirmation of the ``shown`` risks.
+
+    Raise CommandError if ``describe_risks`` then returns another risk, or if the stack ``name`` has been created,
+    updated or deleted meanwhile.
+    """
+    if not (shown and wait and _can_read_terminal()):
+        yield
+        return
+
+    baseline = _Baseline(account, name)
+    yield
+    baseline.observe_again(_get_risk_terms(shown), describe_risks, _get_risk_terms, "nothing was changed")
+
+
+def _get_risk_terms(risks: Iterable[str]) -> Terms:
+    return Terms([Consequence("take this risk:", risk) for risk in risks])
+
+
+class _Baseline:
+    """A stack and its stored state at the moment at which the command begins to wait for the user."""
+
+    def __init__(self, account: Account, name: str, expected: Stack | None = None) -> None:
+        """Read the stack ``name``. ``expected`` is the stack with which the command has prepared its question."""
+        self._account = account
+        self._name = name
+        self._stack = self._find_stack()
+        self._expected = expected or self._stack
+        self._state = self._read_state()
+
+    def observe_again(
+        self, shown: Terms, observe: Callable[[], _T], get_terms: Callable[[_T], Terms], abort_message: str
+    ) -> _T:
+        """Return a new observation. Raise CommandError unless the ``shown`` terms cover it."""
+        try:
+            # The first check keeps the observation away from another stack, and the second covers its duration.
+            differences = self._list_changes()
+            if not differences:
+                current = observe()
+                differences = compare_terms(shown, get_terms(current))
+            if not differences:
+                differences = self._list_changes()
+        except (*denials.CALL_ERRORS, EtcdResizeError, KeyboardInterrupt) as error:
+            error.add_note(f"The check after your answer has not passed, so {abort_message}.")
+            raise
+
+        if differences:
+            raise CommandError(_describe_outdated_confirmation(differences, abort_message))
+        return current
+
+    def _list_changes(self) -> list[str]:
+        """Return a clause if another operation has been at work on the stack."""
         stack = self._find_stack()
-        if stack is None or stack_before is None:
-            return [f"the stack {name} has been deleted"]
-        if stack.id != self.stack.id:
-            return [f"the stack {name} has been deleted, and another stack has its name"]
+        if self._expected is None:
+            return [f"a stack with the name {self._name} has been created"] if stack else []
+        if stack is None or self._stack is None:
+            return [f"the stack {self._name} has been deleted"]
+        if stack.id != self._expected.id:
+            return [f"the stack {self._name} has been deleted, and another stack has its name"]
 
         # An operation may also have begun while the command prepared its question.
-        has_begun = stack.is_changing and not self.stack.is_changing
-        has_changed = (stack.status, stack.updated_at) != (stack_before.status, stack_before.updated_at)
+        has_begun = stack.is_changing and not self._expected.is_changing
+        has_changed = (stack.status, stack.updated_at) != (self._stack.status, self._stack.updated_at)
         if has_begun or has_changed:
             return [f"another operation has changed the stack, which is now in {stack.status}"]
 
-        return compare_states(state_before, self._read_state())
+        return compare_states(self._state, self._read_state())
 
     def _find_stack(self) -> Stack | None:
-        return read_through_outage(lambda: find_stack(self.account, self.stack.name), READ_TIMEOUT_SECONDS)
+        return read_through_outage(partial(find_stack, self._account, self._name), READ_TIMEOUT_SECONDS)
 
     def _read_state(self) -> State | None:
         """Return the stored state, or None if it is missing, damaged or denied. An outage is an error."""
+        if self._expected is None:
+            return None
+
+        read = partial(stored_state.read_state, self._account, self._expected)
         try:
-            return read_through_outage(
-                lambda: stored_state.read_state(self.account, self.stack), READ_TIMEOUT_SECONDS
-            )
+            return read_through_outage(read, READ_TIMEOUT_SECONDS)
         except Unavailable:
             raise
         except (CommandError, Refused) as error:  # A repair or a deletion must work without the state.
