@@ -62,6 +62,8 @@ GROUP_TITLES = {
 PAGE_PATH_PATTERN = re.compile(r"\b(?:docs|examples)/[\w/-]+\.md(?:#[\w-]+)?")
 _LINK_PATTERN = re.compile(r"\[(?P<label>[^]]+)\]\((?P<path>[^)#:\s]*)(?:#(?P<anchor>[^)]+))?\)")
 _IMAGE_OR_COMMENT_PATTERN = re.compile(r"^(?:!\[|<!--).*\n+", re.MULTILINE)
+_HTML_ANCHOR_PATTERN = re.compile(r'<a id="[\w-]+"></a>')
+"""The place to which a browser follows a link to a former heading."""
 _CODE_BLOCK_OR_HEADING_PATTERN = re.compile(
     r"^ *```(?s:.*?)^ *```|^(?P<level>#+) (?P<title>.+)", re.MULTILINE
 )
@@ -110,7 +112,10 @@ class Manual:
         text = self.pages[path]
         if section := extract_section(text, anchor):
             text = f"{section}\n\nTo read the whole page, run: etcd-resize help {get_topic(path)}"
-        return _LINK_PATTERN.sub(format_link, _IMAGE_OR_COMMENT_PATTERN.sub("", text)).rstrip()
+
+        text = _IMAGE_OR_COMMENT_PATTERN.sub("", text)
+        text = _HTML_ANCHOR_PATTERN.sub("", text)
+        return _LINK_PATTERN.sub(format_link, text).rstrip()
 
     def format_topic_list(self) -> Iterator[str]:
         """Yield the lines that list each topic with its title, grouped by the parts of the manual."""
@@ -142,10 +147,17 @@ def get_topic(path: str) -> str:
 
 
 def extract_section(text: str, anchor: str) -> str:
-    """Return the section with GitHub's ``anchor``, including its subsections, or an empty string."""
+    """Return the section with GitHub's ``anchor``, including its subsections, or an empty string.
+
+    An HTML anchor selects the section in which it stands.
+    """
     headings = [match for match in _CODE_BLOCK_OR_HEADING_PATTERN.finditer(text) if match["level"]]
+    position = text.find(f'<a id="{anchor}">')
+    enclosing = next((heading for heading in reversed(headings) if heading.start() < position), None)
+
     for index, heading in enumerate(headings):
-        if re.sub(r"[^\w -]", "", heading["title"].lower()).replace(" ", "-") == anchor:
+        title_anchor = re.sub(r"[^\w -]", "", heading["title"].lower()).replace(" ", "-")
+        if title_anchor == anchor or heading is enclosing:
             ends = [later.start() for later in headings[index + 1 :] if later["level"] <= heading["level"]]
             return text[heading.start() : min(ends, default=len(text))].rstrip()
     return ""

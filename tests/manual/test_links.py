@@ -34,9 +34,11 @@ def list_heading_anchors(page: Path) -> set[str]:
 
 
 def is_valid_link_target(page: Path, anchor: str) -> bool:
-    """Return whether a link leads to a file, or to a heading of a page."""
+    """Return whether a link leads to a file, or to a heading or an HTML anchor of a page."""
     if page.suffix != ".md" or not page.exists():
         return page.exists()
+    if f'<a id="{anchor}"></a>' in page.read_text(encoding="utf-8"):
+        return True
     return anchor in list_heading_anchors(page) if anchor else bool(list_heading_anchors(page))
 
 
@@ -124,6 +126,12 @@ def test_help_accepts_each_topic_of_the_last_release() -> None:
 def test_each_moved_link_is_one_that_a_release_prints() -> None:
     printed = {link for archive in files.list_release_archives() for link in list_printed_links(archive)}
     assert MOVED_LINKS.keys() - {f"{path}#{anchor}" if anchor else path for path, anchor in printed} == set()
+
+
+def test_help_prints_no_html_anchor() -> None:
+    pages = [page for page, text in MANUAL.pages.items() if '<a id="' in text]
+    assert pages
+    assert [page for page in pages if "</a>" in MANUAL.format_topic(page)] == []
 
 
 def test_index_links_to_each_page() -> None:

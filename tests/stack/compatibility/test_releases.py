@@ -24,7 +24,7 @@ from playground.load.connections import Connections
 from playground.load.world import World
 from scripts.interface import files
 from scripts.release import read_version
-from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.releases import BuiltRelease, build_release, install_released_command
 from tests.support.processes.installers import KUBEADM, run_installer_cluster
@@ -557,8 +557,8 @@ def test_manual_repairs_a_stack_whose_snapshots_and_certificates_have_bucket_key
     assert "kms:Decrypt" in shell.run_commands(["! etcd-resize status"])
     machines = world.fingerprint_machines()
 
-    (way_out,) = read_command_blocks("docs/incidents/failed-snapshot.md")["S3 Bucket Keys"]
-    shell.run_commands(way_out)
+    (snapshot_command,) = read_commands_inline("docs/reference/earlier-releases.md", "etcd-resize snapshot")
+    shell.run_commands(["etcd-resize deploy", snapshot_command])
     operator = DocShell(world, tmp_path / "operator").use_policy("on-call")
     assert "1 of 1 members are healthy" in operator.run_commands(["etcd-resize status"])
     assert "kept" in operator.run_commands(['eval "$(etcd-resize connect)"', "etcdctl get kept"])
