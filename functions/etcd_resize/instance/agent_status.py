@@ -90,6 +90,7 @@ def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) ->
         database_revision=_find_integer(details, "database-revision") or None,
         upload=_parse_upload_result(details),
         staging=_parse_staging_result(details),
+        replay=_find_value(details, "replay"),
         supports_drain="drains" in lines,
     )
 

@@ -54,6 +54,14 @@ class UploadResult:
 
 STAGING_RUNNING, STAGING_READY, STAGING_FAILED = "running", "ready", "failed"
 
+REPLAY_RUNNING = "running"
+"""The agent is carrying out a stop command, and waits for etcd to apply its write-ahead log to the database."""
+REPLAY_FINISHED = "finished"
+REPLAY_UNFINISHED = "unfinished"
+"""The agent has stopped an etcd that needed too long. Another start may bring more writes into the database."""
+REPLAY_FAILED = "failed"
+"""etcd did not start, or kept exiting, so another start would probably fail in the same way."""
+
 
 @dataclass(frozen=True)
 class StagingResult:
@@ -155,11 +163,24 @@ class InstanceStatus:
     staging: StagingResult | None = None
     """The result of the last staging, or None for an instance of release 0.10 or older. Such an instance can neither
     stage data nor stop a serving etcd without waiting for its database to become quiet."""
+    replay: str | None = None
+    """Whether etcd has applied its write-ahead log before a command stopped it, as one of the ``REPLAY_`` values. It is
+    None without such a command, and for an instance of release 0.16 or older."""
 
     @property
     def is_known(self) -> bool:
         """Return whether the agent has sent a complete response that was understood."""
         return self.state in {INSTALLING, READY, FAILED}
+
+    @property
+    def is_replaying(self) -> bool:
+        """Return whether a stop command is waiting for etcd to apply its log. The agent limits that wait itself."""
+        return not self.stopped and self.replay == REPLAY_RUNNING
+
+    @property
+    def is_revision_lower_bound(self) -> bool:
+        """Return whether the agent reports that the log of its stopped etcd may have writes after ``revision``."""
+        return self.stopped and self.replay not in {None, REPLAY_FINISHED}
 
     @property
     def supports_log_upload(self) -> bool:
