@@ -303,6 +303,10 @@ _CORRUPTION_CHECK_PATTERN = re.compile(
 """The pattern for corruption checks in ``BaseUserData``. Feature gates count only on a line about etcd, because
 Kubernetes and other programs also have them. The interval of the hash check does not count, because it turns
 nothing on or off."""
+_FIRST_WITH_HASH_CHECK: Version = (3, 5, 5)
+_FIRST_WITH_RELIABLE_HASH_CHECK: Version = (3, 5, 10)
+"""Earlier releases can raise a false CORRUPT alarm if a member restarts during a compaction, and then refuse all
+writes (https://github.com/etcd-io/etcd/issues/15919)."""
 _FIRST_WITH_FEATURE_GATES: Version = (3, 6, 0)
 
 
@@ -500,7 +504,10 @@ def build_corruption_check_settings(version: str, user_config: bytes) -> tuple[t
     """
     if _CORRUPTION_CHECK_PATTERN.search(user_config):
         return ()
+
     parsed = parse_version(version)
+    if parsed and _FIRST_WITH_HASH_CHECK <= parsed < _FIRST_WITH_RELIABLE_HASH_CHECK:
+        return ()
     if parsed and parsed >= _FIRST_WITH_FEATURE_GATES:
         return (("ETCD_FEATURE_GATES", "CompactHashCheck=true"),)
     return (("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true"),)

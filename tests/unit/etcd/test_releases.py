@@ -130,9 +130,15 @@ def test_release_without_known_checksum_is_refused_with_remedy(
     assert sentence in str(refused.value)
 
 
+@pytest.mark.parametrize("version", ["3.5.6", "3.5.9"])
+def test_corruption_check_stays_off_where_a_restart_can_raise_a_false_alarm(version: str) -> None:
+    assert build_corruption_check_settings(version, b"") == ()
+
+
 @pytest.mark.parametrize(
     ("version", "variable"),
     [
+        ("3.5.10", ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true")),
         ("3.7.4", ("ETCD_FEATURE_GATES", "CompactHashCheck=true")),
         ("3.6.0", ("ETCD_FEATURE_GATES", "CompactHashCheck=true")),
         ("3.5.36", ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true")),
