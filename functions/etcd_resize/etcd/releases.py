@@ -191,12 +191,17 @@ def find_data_version_conflict(
     new, old = parse_version(etcd_version), parse_version(data_version)
     if new is None or old is None or new[:2] >= old[:2]:
         return None
-    series = MINOR_VERSIONS.get(old[:2])
-    newest = _format_version(series.newest if series else old)
     return Refused(
         f"its data is from etcd {_format_version(old)}, too new for {_format_version(new)}",
-        f"set {setting} to {newest}",
+        f"set {setting} to {find_newest_release_of_series(data_version)}",
     )
+
+
+def find_newest_release_of_series(version: str) -> str:
+    """Return the newest known release with the same minor version, or ``version`` itself if none is known."""
+    parsed = parse_version(version)
+    series = MINOR_VERSIONS.get(parsed[:2]) if parsed else None
+    return _format_version(series.newest) if series else version
 
 
 def _choose_next_version(target: Version, versions: Collection[Version]) -> Version:

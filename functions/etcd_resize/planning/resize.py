@@ -285,9 +285,22 @@ def _find_join_blocker(target: DesiredState, view: ClusterView) -> tuple[Step, .
         or plan_refusal_if_corrupt(view)
         or plan_refusal_if_wrong_peer_port(staying, target.addresses)
         or plan_wait_if_unhealthy(staying, target.addresses, is_resize=True)
-        or (None if view.find_alarms(NOSPACE_ALARM) else plan_refusal_if_over_quota(view, target.quota))
+        or (None if _is_already_full(target, view) else plan_refusal_if_over_quota(view, target.quota))
     )
     return (blocker,) if blocker else ()
+
+
+def _is_already_full(target: DesiredState, view: ClusterView) -> bool:
+    """Return whether etcd refuses writes already, so that the quota of a new member makes nothing worse.
+
+    A restored database can exceed the quota without the alarm, which only the next write raises.
+    """
+    has_full_voter = any(
+        voter.health.db_size >= target.quotas.get(host, float("inf"))
+        for voter in view.voters
+        for host in voter.hosts
+    )
+    return has_full_voter or bool(view.find_alarms(NOSPACE_ALARM))
 
 
 def _plan_refusal_if_new_instance_failed_or_incompatible(

@@ -340,6 +340,13 @@ def test_member_with_quota_below_database_size_is_refused() -> None:
     assert "refuse" not in plan_steps(build_goal(1, 2, 9, added=2, quota=3_000_000_001), view)[0]
 
 
+def test_member_joins_restored_database_that_has_outgrown_the_present_members_too() -> None:
+    """Only the next write raises the alarm, so a restored snapshot can lack it."""
+    full = replace(build_member(1), health=replace(build_member(1).health, db_size=200_004_096))
+    goal = build_goal(1, 9, added=1, quota=200_000_000, quotas={"10.0.0.1": 200_000_000})
+    assert "refuse" not in plan_steps(goal, build_view(full))[0]
+
+
 def test_foreign_learner_is_awaited_without_timeout_once_started() -> None:
     goal = build_goal(1, 9, added=1)
     for started, timeout in ((True, float("inf")), (False, HEALTH_TIMEOUT_SECONDS)):

@@ -1,4 +1,8 @@
-"""Check whether a snapshot can be restored, and prepare it for that."""
+"""Check whether a snapshot can be restored, and prepare it for that.
+
+Only a snapshot that is proved to be damaged or absent raises ``UnusableSource``. An intact one that does not fit the
+stack raises another ``Refused``, whose remedy leads to its data.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +13,18 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.cloudformation.request import MAX_CLUSTER_SIZE, Settings
 from etcd_resize.engine.services import Services
-from etcd_resize.errors import Refused, UnusableSource
-from etcd_resize.etcd import releases
+from etcd_resize.errors import Refused
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.access.users import find_restored_cluster_login_error
 from etcd_resize.planning.recovery.data_loss import record_failure
 from etcd_resize.planning.recovery.plans import (
     describe_unread_snapshot,
 )
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
-from etcd_resize.planning.rules import find_quota_error
+from etcd_resize.planning.snapshot_fit import RestoreTarget, find_new_stack_misfit, find_own_stack_misfit
 
 BCRYPT_MAX_BYTES = 72
 """bcrypt ignores everything in a password after this many bytes."""
@@ -57,37 +59,35 @@ class RestoreSources:
     returns None if the result is unknown. A new stack has no such data."""
 
     def validate_snapshot_and_revoke_leases(
-        self, uri: str, login_remedy: str = "set EtcdPasswordSecret to a secret with the snapshot's password"
+        self, uri: str, login_remedy: str = ""
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
-        """Check that a snapshot can be restored, and remove the leases that must not survive the restore.
+        """Check that a new stack can start from a snapshot, and remove the leases that must not survive the restore.
 
         Returns the description of the resulting snapshot in S3, and a summary of its leases.
-
-        The snapshot must fit the quota and the etcd version, and the functions must be able to log in to it.
-        ``login_remedy`` is the remedy if EtcdUser has a different password in the snapshot.
         """
-        settings, description = self.settings, self.services.restore_folder.describe_snapshot(uri)
-        version_parameter = (
-            "EtcdRelease" if settings.release else "EtcdImage" if settings.image else "EtcdVersion"
+        if login_remedy:
+            return self.validate_own_snapshot_and_revoke_leases(uri)
+
+        snapshot = self.services.restore_folder.describe_snapshot(uri)
+        if misfit := find_new_stack_misfit(snapshot, self._build_target()):
+            raise misfit.with_context(f"cannot restore {uri}")
+
+        return self._revoke_leases_and_check_password(
+            snapshot, "set EtcdPasswordSecret to a secret with the snapshot's password"
         )
-        obstacle = (
-            find_quota_error(settings.quota, description.size)
-            or releases.find_data_version_conflict(self.version, description.version, version_parameter)
-            or find_restored_cluster_login_error(
-                description.admins,
-                settings.user,
-                tls=settings.tls_settings is not None and settings.client_cert_auth,
-            )
-            or (
-                self._find_password_mismatch(description, login_remedy)
-                if description.admins and settings.user
-                else None
-            )
-        )
-        if obstacle:
-            raise UnusableSource.from_problem(obstacle.with_context(f"cannot restore {uri}").problem)
-        live_patroni = self.find_live_patroni(description.revision) if self.find_live_patroni else None
-        return self.join_snapshot_parts_and_revoke_leases([uri], live_patroni)
+
+    def validate_own_snapshot_and_revoke_leases(self, uri: str) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Check that an existing stack can restore a snapshot, and remove the leases that must not survive that.
+
+        Returns the description of the resulting snapshot in S3, and a summary of its leases.
+        """
+        snapshot = self.services.restore_folder.describe_snapshot(uri)
+        if misfit := find_own_stack_misfit(snapshot, self._build_target()):
+            # Damage can change the version or a user, and a damaged snapshot must not block a repair.
+            self._verify_checksum(uri)
+            raise misfit.with_context(f"cannot restore {uri}")
+
+        return self._revoke_leases_and_check_password(snapshot, LOGIN_MISMATCH_REMEDY)
 
     def prepare_snapshot_and_check_same_cluster(self, uri: str) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Validate a snapshot, remove the leases to revoke, and check that it was taken from this cluster.
@@ -95,7 +95,7 @@ class RestoreSources:
         Raises Refused for a snapshot of another cluster. The snapshot is recognized by its members, because the
         bucket has a record of every member that was ever added.
         """
-        snapshot, lease_summary = self.validate_snapshot_and_revoke_leases(uri, LOGIN_MISMATCH_REMEDY)
+        snapshot, lease_summary = self.validate_own_snapshot_and_revoke_leases(uri)
         cluster, members = self.settings.cluster, [text.rpartition("@") for text in snapshot.members]
         # etcd 3.5.16, for example, stores a member that has joined without its name, so each possible name is tried.
         own_names = [f"{cluster}-{number}" for number in range(1, MAX_CLUSTER_SIZE + 1)]
@@ -140,15 +140,58 @@ class RestoreSources:
                 return self.services.restore_folder.describe_snapshot(newest[1]).members
         return ()
 
-    def _find_password_mismatch(self, snapshot: RestoreSnapshot, remedy: str) -> Refused | None:
-        """Return an error if EtcdUser's password in the snapshot differs from the one in the secret, or else None."""
+    def _build_target(self) -> RestoreTarget:
+        settings = self.settings
+        version_parameter = (
+            "EtcdRelease" if settings.release else "EtcdImage" if settings.image else "EtcdVersion"
+        )
+        return RestoreTarget(
+            cluster=settings.cluster,
+            quota=settings.quota,
+            volume_gib=settings.volume_gib,
+            version=self.version,
+            version_parameter=version_parameter,
+            user=settings.user,
+            secret=settings.secret,
+            can_log_in_by_certificate=settings.tls_settings is not None and settings.client_cert_auth,
+        )
+
+    def _verify_checksum(self, uri: str) -> None:
+        """Read a whole snapshot without editing it, and raise UnusableSource if it is damaged."""
+        self.services.restore_folder.join_snapshot_parts_and_revoke_leases(
+            self.settings.cluster, [uri], LEASES_KEEP, PatroniHandling(), summarize=False
+        )
+
+    def _revoke_leases_and_check_password(
+        self, snapshot: RestoreSnapshot, login_remedy: str
+    ) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Prepare a snapshot, and raise Refused with ``login_remedy`` if EtcdUser has another password in it.
+
+        The preparation verifies the checksum, and must come first. A password's hash names its own cost, so a damaged
+        one could keep bcrypt busy for days.
+        """
+        live_patroni = self.find_live_patroni(snapshot.revision) if self.find_live_patroni else None
+        prepared = self.join_snapshot_parts_and_revoke_leases([snapshot.uri], live_patroni)
+
+        if snapshot.admins and self.settings.user and not self._has_password_of_secret(snapshot):
+            raise Refused(
+                f"cannot restore {snapshot.uri}: its user {self.settings.user} has another password",
+                login_remedy,
+            )
+        return prepared
+
+    def _has_password_of_secret(self, snapshot: RestoreSnapshot) -> bool:
+        """Return whether EtcdUser has the same password in the snapshot as in the secret."""
         import bcrypt  # noqa: PLC0415 - few events need it
 
         password = self.services.secrets.read_password(self.settings.secret).encode()
         password_hash = dict(snapshot.passwords)[self.settings.user].encode()
-        if password_hash and bcrypt.checkpw(password[:BCRYPT_MAX_BYTES], password_hash):
-            return None
-        return Refused(f"its user {self.settings.user} has another password", remedy)
+        try:
+            return bcrypt.checkpw(password[:BCRYPT_MAX_BYTES], password_hash)
+        except (
+            ValueError
+        ):  # The user has no password, or etcd was given something else than a hash of bcrypt.
+            return False
 
 
 def replace_origin_if_unreadable(
