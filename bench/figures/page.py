@@ -129,7 +129,12 @@ def render_analysis(result: Mapping[str, Any]) -> list[str]:
         for release in row["releases"]
     ]
     lines += [
-        f"Goal missed with {row['megabytes']} MB: the median of the stack's longest writes is not above the script's."
+        f"The whole command of {release} took {format_spread(seconds)} s with {RESTORE_CASE_CELL.format(**row)}."
+        for row in restores
+        for release, seconds in row["command_seconds_by_release"].items()
+    ]
+    lines += [
+        f"Goal missed with {row['megabytes']} MB: the stack's longest write exceeds the script's beyond the noise."
         for row in growths
         if not row["reached"]
     ]

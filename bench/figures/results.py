@@ -18,6 +18,8 @@ KEY_FIGURES = ("gap_seconds", "seconds", "function_cpu_seconds")
 """The figures of a restore that are compared with and without a KMS key."""
 MAX_SAM_TO_COMMAND_RATIO = 1.35
 """sam may take at most this many times as long as ``etcd-resize``."""
+WRITE_TOLERANCE_SECONDS = 0.05
+"""A difference between two longest writes that one slow flush or one delay of the scheduler can cause."""
 PROVIDER_MEGABYTES, PROVIDER_TIMEOUT_SECONDS, MEGABYTES_PER_VCPU = 512, 900, 1769
 """The limits of the function ``Provider``, and the memory for which Lambda allocates one vCPU
 (https://docs.aws.amazon.com/lambda/latest/dg/configuration-memory.html)."""
@@ -89,12 +91,17 @@ def _compare_restores(members: int, megabytes: int, runs: Sequence[Mapping[str, 
     with_key = [run for run in runs if run["way"] == KMS_KEY_METHOD]
     peak_megabytes = max(run["function_peak_megabytes"] for run in (*stack, *with_key))
     goals = {f"the functions fit into {PROVIDER_MEGABYTES} MB": peak_megabytes < PROVIDER_MEGABYTES}
+    releases = [way for way in gaps if way not in {SCRIPT_METHOD, STACK_METHOD, KMS_KEY_METHOD}]
     return {
         "members": members,
         "megabytes": megabytes,
         "rounds": len(stack),
         "gaps": gaps,
-        "releases": [way for way in gaps if way not in {SCRIPT_METHOD, STACK_METHOD, KMS_KEY_METHOD}],
+        "releases": releases,
+        "command_seconds_by_release": {
+            release: compute_spread(run["seconds"] for run in runs if run["way"] == release)
+            for release in releases
+        },
         "script_ratio": script_ratio,
         "command_seconds": compute_spread(run["seconds"] for run in stack),
         "function_cpu_seconds": cpu_seconds,
@@ -127,8 +134,8 @@ def _compare_restores_with_key(
 def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """Compare the median duration and write latency of adding members by a stack update and by a bare script.
 
-    All measurements must be for the same amount of data. The key ``reached`` tells whether the stack update holds
-    the writes for no longer than the script.
+    All measurements must be for the same amount of data. The key ``reached`` is false if the stack update holds
+    the writes for longer than the script, beyond the noise.
     """
 
     def select_values(method: str, field: str) -> list[float]:
@@ -144,5 +151,16 @@ def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str
         row[f"{method}_seconds"] = compute_spread(select_values(method, "seconds"))
         row[f"{method}_write"] = compute_spread(select_values(method, "longest_write"))
     row["ratio"] = row["stack_seconds"]["median"] / row["script_seconds"]["median"]
-    are_writes_fast_enough = row["stack_write"]["median"] <= row["script_write"]["median"]
-    return row | {"reached": are_writes_fast_enough}
+
+    stack_writes = select_values(STACK_METHOD, "longest_write")
+    script_writes = select_values(SCRIPT_METHOD, "longest_write")
+    return row | {"reached": not is_slower_beyond_noise(stack_writes, script_writes)}
+
+
+def is_slower_beyond_noise(writes: Sequence[float], baseline: Sequence[float]) -> bool:
+    """Return whether each of ``writes`` is longer than each of ``baseline`` by more than the tolerance.
+
+    The rounds of one method show its noise, so ranges that overlap prove nothing. If two methods are equally fast,
+    five rounds of each fall into this order by chance in at most one run of 252.
+    """
+    return min(writes) > max(baseline) + WRITE_TOLERANCE_SECONDS

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import combinations
 from typing import Any
 
 import pytest
@@ -25,6 +26,7 @@ from bench.figures.results import (
     SAM_COMMAND,
     SCRIPT_METHOD,
     STACK_METHOD,
+    is_slower_beyond_noise,
     summarize_command_measurements,
     summarize_growth_measurements,
     summarize_restore_measurements,
@@ -72,6 +74,38 @@ def test_target_allows_slower_resize_but_no_slower_writes(
         [*build_measurements(SCRIPT_METHOD, (10, 0.5)), *build_measurements(STACK_METHOD, stack)]
     )["growths"]
     assert row["reached"] is reached
+
+
+@pytest.mark.parametrize(
+    ("script", "stack", "reached"),
+    [
+        pytest.param((0.14, 0.15, 0.16), (0.08, 0.10, 0.12), True, id="faster"),
+        pytest.param((0.14, 0.15, 0.16), (0.13, 0.17, 0.18), True, id="higher median"),
+        pytest.param((0.14, 0.15, 0.16), (0.17, 0.18, 0.19), True, id="within the tolerance"),
+        pytest.param((1.7, 2.8, 3.7), (3.0, 3.5, 4.0), True, id="wide ranges that overlap"),
+        pytest.param((0.14, 0.15, 0.16), (0.25, 0.30, 0.35), False, id="slower in each round"),
+        pytest.param((0.14, 0.15, 0.16), (0.50, 0.50, 9.00), False, id="slower with an outlier"),
+    ],
+)
+def test_longest_write_misses_the_goal_only_beyond_the_noise(
+    script: tuple[float, ...], stack: tuple[float, ...], *, reached: bool
+) -> None:
+    result = summarize_growth_measurements(
+        [
+            *build_measurements(SCRIPT_METHOD, *((3, write) for write in script)),
+            *build_measurements(STACK_METHOD, *((8, write) for write in stack)),
+        ]
+    )
+    assert result["growths"][0]["reached"] is reached
+    assert any("Goal missed with 50 MB" in line for line in render_analysis(result)) is not reached
+
+
+def test_equally_fast_methods_rarely_miss_the_goal_even_with_much_noise() -> None:
+    writes = {0.1, 0.3, 0.5, 0.7, 0.9, 1.1, 1.3, 1.5, 1.7, 1.9}
+    verdicts = [
+        is_slower_beyond_noise(stack, list(writes.difference(stack))) for stack in combinations(writes, 5)
+    ]
+    assert (verdicts.count(True), len(verdicts)) == (1, 252)
 
 
 def test_results_replace_only_the_text_between_the_page_markers() -> None:
@@ -164,6 +198,9 @@ def test_restore_of_an_earlier_release_is_reported_beside_the_figures_of_the_cur
     assert [line for line in render_analysis({"restores": restores}) if "release" in line] == [
         "In the same run, release 0.14.0 had a gap of 6.0 (5.0 to 9.0) s with 3 x 200 MB."
     ]
+    assert "The whole command of 0.14.0 took 16.0 (16.0 to 16.0) s with 3 x 200 MB." in render_analysis(
+        {"restores": restores}
+    )
     assert (restores[0]["rounds"], restores[0]["script_ratio"]) == (1, 2)
 
 
