@@ -20,6 +20,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # A test compares the release archives with their commits.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
