@@ -25,6 +25,7 @@ UNTESTED_COMMANDS = {
     "make bench": "it measures for a quarter of an hour",
     "make client-libraries": "make test-long runs it",
     "make coverage": "it runs make test-unit with a plugin",
+    "make format": "it changes the checkout, and make check runs the same tools",
     "make help-all": "test_makefile.py runs it",
     "make lint": "make check runs it",
     "make lock": "its result depends on the package index",

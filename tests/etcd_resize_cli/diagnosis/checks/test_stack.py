@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
+import textwrap
 
 import pytest
 
 from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment.messages.risks import describe_empty_values
+from etcd_resize_cli.diagnosis import ranking
+from etcd_resize_cli.diagnosis.checks.stack import check_snapshot_age_limit
 from etcd_resize_cli.stack_parameters import StackParameters
+from playground.host.tools import ROOT
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, REGION, build_error
@@ -126,6 +131,15 @@ def test_advised_maximum_age_ends_the_warning() -> None:
 
     assert account.run(f"etcd-resize deploy {name}={hours}").exit_status == 0
     assert account.run("etcd-resize status").stdout.startswith("etcd is fine")
+
+
+def test_example_for_contributors_is_the_real_check() -> None:
+    page = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    assert textwrap.indent(inspect.getsource(check_snapshot_age_limit), "   ") in page
+
+    functions = re.findall(r"\| `(_run_\w+)` \|", page)
+    sources = [inspect.getsource(getattr(ranking, name)) for name in functions]
+    assert [check_snapshot_age_limit.__name__ in source for source in sources] == [False, True]
 
 
 def test_sizes_by_prefix_are_refused_with_an_empty_snapshot_rate() -> None:
