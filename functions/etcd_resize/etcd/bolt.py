@@ -4,14 +4,18 @@ A file starts with two meta pages, which are written alternately, and each has a
 points to the root of a tree of pages, whose entries are the buckets. Each bucket is such a tree as well. A
 transaction never overwrites a page of a tree. It writes new pages up to the root, and then a meta page.
 
+Only the meta pages have checksums, and a file is often read before its own checksum is known. Every number in any
+other page is therefore checked before it is used, and Refused is raised if bolt cannot have written it.
+
 See ``db.go`` and ``page.go`` in https://github.com/etcd-io/bbolt.
 """
 
 from __future__ import annotations
 
 import mmap
+import os
 import struct
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import IO, NamedTuple, TypeVar
@@ -38,6 +42,9 @@ _BUCKET_FLAG = 0x01
 _BUCKET_HEADER = struct.Struct("<QQ")
 """The layout of a bucket's value: root page and sequence. A bucket without a root page is inline, and its only page
 follows this header."""
+_META_PAGE_COUNT = 2
+_MAX_SMALL_BUCKET_BYTES = 1024 * 1024
+"""Far more than etcd stores in the list of its buckets, or in a bucket of its own settings."""
 _FANOUT = 64
 """The maximum number of elements in a page that this module writes. An oversized page overflows into the following
 pages."""
@@ -58,8 +65,17 @@ def open_mmap_reader(file: IO[bytes]) -> Iterator[ReadAt]:
     The file is flushed first. It may be larger than the available memory.
     """
     file.flush()
+    if not os.fstat(file.fileno()).st_size:  # An empty file cannot be mapped.
+        yield lambda _offset, _length: b""
+        return
+
     with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         yield lambda offset, length: content[offset : offset + length]
+
+
+def build_damage_error(evidence: str) -> Refused:
+    """Return the error for content that neither bolt nor etcd can have written."""
+    return Refused(f"it is damaged: {evidence}", "choose another snapshot")
 
 
 class Entry(NamedTuple):
@@ -72,12 +88,21 @@ class Entry(NamedTuple):
 
 
 class Database:
-    """A read-only view of the buckets in a bolt file. The constructor raises Refused for any other file."""
+    """A read-only view of the buckets in a bolt file. It raises Refused for any other file, and for damage."""
 
-    def __init__(self, read: ReadAt) -> None:
+    def __init__(self, read: ReadAt, size: int | None = None) -> None:
+        """Read the list of buckets. If the ``size`` of the file is given, first check that it has all its pages."""
         self.read = read
-        self.page_size, root, self.page_count, self.transaction_id = _parse_newest_meta(read(0, HEAD_BYTES))
-        self.buckets = {entry.key: entry for entry in self._iter_tree_entries(root)}
+        head = read(0, HEAD_BYTES) if size != 0 else b""  # S3 rejects every range of an empty object.
+        self.page_size, root, self.page_count, self.transaction_id = _parse_newest_meta(head)
+
+        expected_size = self.page_count * self.page_size
+        if size is not None and size < expected_size:
+            raise Refused(
+                f"it is incomplete: it has {size} of {expected_size} bytes", "choose another snapshot"
+            )
+
+        self.buckets = {entry.key: entry for entry in _limit_size(self._iter_tree_entries(root))}
 
     def get_root_page(self, bucket: bytes) -> int:
         """Return the number of a bucket's root page, or 0 if the bucket is inline or does not exist."""
@@ -88,45 +113,82 @@ class Database:
         """Yield all entries of a bucket, or nothing if the bucket does not exist."""
         if root := self.get_root_page(bucket):
             yield from self._iter_tree_entries(root)
-        elif inline := self.buckets.get(bucket):
-            yield from _parse_leaf_entries(
-                inline.value[_BUCKET_HEADER.size :], inline.offset + _BUCKET_HEADER.size
-            )
+        elif (inline := self.buckets.get(bucket)) and (page := inline.value[_BUCKET_HEADER.size :]):
+            yield from _parse_leaf_entries(page, inline.offset + _BUCKET_HEADER.size)
+
+    def read_small_bucket(self, bucket: bytes) -> dict[bytes, bytes]:
+        """Return the keys and values of a bucket that clients cannot fill."""
+        return {entry.key: entry.value for entry in _limit_size(self.iter_entries(bucket))}
 
     def find_last_key(self, bucket: bytes) -> bytes:
         """Return the last key of a bucket without reading the whole bucket, or empty bytes if it has no keys."""
         page_number = self.get_root_page(bucket)
-        while page_number and (children := self.read_page(page_number)[0]):
+        if not page_number:
+            return max((entry.key for entry in self.iter_entries(bucket)), default=b"")
+
+        visited = set[int]()
+        while True:
+            _record_visit(page_number, visited)
+            children, entries = self.read_page(page_number)
+            if not children:
+                return max((entry.key for entry in entries), default=b"")
             page_number = children[-1][1]
-        entries = self._iter_tree_entries(page_number) if page_number else self.iter_entries(bucket)
-        return max((entry.key for entry in entries), default=b"")
 
     def read_page(self, page_number: int) -> tuple[_Children, Iterator[Entry]]:
         """Read a page of the B+ tree, and return its child pages and its entries.
 
         A branch page has only children, and a leaf page has only entries.
         """
+        if not _META_PAGE_COUNT <= page_number < self.page_count:
+            raise build_damage_error(f"it has no page {page_number}")
+
         offset = page_number * self.page_size
-        page = self.read(offset, self.page_size).ljust(_PAGE_HEADER.size, b"\0")
-        _, flags, count, overflow = _PAGE_HEADER.unpack_from(page)
-        if overflow and flags in {_BRANCH_FLAG, _LEAF_FLAG}:
-            page += self.read(offset + len(page), overflow * self.page_size)
-        children = _Children()
-        for start in _get_element_offsets(page, count if flags == _BRANCH_FLAG else 0):
-            position, length, child = _BRANCH_ELEMENT.unpack_from(page, start)
-            children.append((page[start + position : start + position + length], child))
-        return children, _parse_leaf_entries(page, offset)
+        page = self.read(offset, self.page_size)
+        flags, count, overflow = _parse_page_header(page)
+        is_tree_page = flags == _LEAF_FLAG or (flags == _BRANCH_FLAG and count > 0)
+        if not is_tree_page or page_number + overflow >= self.page_count:
+            raise build_damage_error(f"the header of its page {page_number} is invalid")
+
+        if overflow:
+            page = self._read_overflow(page, offset, (overflow + 1) * self.page_size)
+        if flags == _BRANCH_FLAG:
+            return _parse_branch_children(page), iter(())
+        return [], _parse_leaf_entries(page, offset)
+
+    def _read_overflow(self, page: bytes, offset: int, max_length: int) -> bytes:
+        """Extend an oversized page up to the end of its last element.
+
+        The header and that element must agree on the length, so that one wrong number cannot cause a huge read.
+        """
+        flags, count, _ = _parse_page_header(page)
+        if not count:
+            return page
+
+        def extend(content: bytes, length: int) -> bytes:
+            if length > max_length:
+                raise build_damage_error("an element lies outside its page")
+            if length <= len(content):
+                return content
+            return content + self.read(offset + len(content), length - len(content))
+
+        page = extend(page, _PAGE_HEADER.size + count * _LEAF_ELEMENT.size)
+        last_element = _get_element_offsets(page)[-1]
+        if flags == _BRANCH_FLAG:
+            lengths = _BRANCH_ELEMENT.unpack_from(page, last_element)[:2]
+        else:
+            lengths = _LEAF_ELEMENT.unpack_from(page, last_element)[1:]
+        return extend(page, last_element + sum(lengths))
 
     def _iter_tree_entries(self, root: int) -> Iterator[Entry]:
         """Yield the entries of all leaf pages under the page ``root``, in the order of their keys."""
-        pending, visited = [root], set[int]()
+        pending = [root]
+        visited = set[int]()
         while pending:
             page_number = pending.pop()
-            if page_number not in visited:  # Only a corrupt file contains a cycle.
-                visited.add(page_number)
-                children, entries = self.read_page(page_number)
-                pending += [child for _, child in reversed(children)]
-                yield from entries
+            _record_visit(page_number, visited)
+            children, entries = self.read_page(page_number)
+            pending += [child for _, child in reversed(children)]
+            yield from entries
 
 
 @dataclass(frozen=True)
@@ -259,23 +321,69 @@ def _parse_newest_meta(head: bytes) -> tuple[int, int, int, int]:
     return max(metas)[1]
 
 
-def _get_element_offsets(page: bytes, count: int) -> range:
+def _record_visit(page_number: int, visited: set[int]) -> None:
+    """Add a page to those that a walk through a tree has visited, and raise Refused if it is among them."""
+    if page_number in visited:
+        raise build_damage_error(f"its page {page_number} has more than one parent")
+    visited.add(page_number)
+
+
+def _limit_size(entries: Iterable[Entry]) -> Iterator[Entry]:
+    """Yield the entries of a small tree, and raise Refused if a wrong page number has led into a large one."""
+    size = 0
+    for entry in entries:
+        size += _LEAF_ELEMENT.size + len(entry.key) + len(entry.value)
+        if size > _MAX_SMALL_BUCKET_BYTES:
+            raise build_damage_error("its metadata is too large")
+        yield entry
+
+
+def _parse_page_header(page: bytes) -> tuple[int, int, int]:
+    """Return the flags, the element count and the overflow page count of a page."""
+    if len(page) < _PAGE_HEADER.size:
+        raise build_damage_error("a page is incomplete")
+    _, flags, count, overflow = _PAGE_HEADER.unpack_from(page)
+    return flags, count, overflow
+
+
+def _get_element_offsets(page: bytes) -> range:
     """Return the offsets of a page's element headers, which have the same size in branches and in leaves."""
-    end = min(_PAGE_HEADER.size + count * _LEAF_ELEMENT.size, len(page) - _LEAF_ELEMENT.size + 1)
+    _, count, _ = _parse_page_header(page)
+    end = _PAGE_HEADER.size + count * _LEAF_ELEMENT.size
+    if end > len(page):
+        raise build_damage_error("an element lies outside its page")
     return range(_PAGE_HEADER.size, end, _LEAF_ELEMENT.size)
+
+
+def _parse_branch_children(page: bytes) -> _Children:
+    """Return the children of a branch page."""
+    children = _Children()
+    element_offsets = _get_element_offsets(page)
+    end = element_offsets.stop
+    for element_offset in element_offsets:
+        position, key_length, child = _BRANCH_ELEMENT.unpack_from(page, element_offset)
+        key_offset = element_offset + position
+        if key_offset < end or key_offset + key_length > len(page):
+            raise build_damage_error("an element overlaps another, or lies outside its page")
+
+        end = key_offset + key_length
+        children.append((page[key_offset:end], child))
+    return children
 
 
 def _parse_leaf_entries(page: bytes, page_offset: int) -> Iterator[Entry]:
     """Yield the entries of a leaf page. ``page_offset`` is the position of the page in the file."""
-    _, flags, count, _ = _PAGE_HEADER.unpack_from(page.ljust(_PAGE_HEADER.size, b"\0"))
-    for element_offset in _get_element_offsets(page, count if flags == _LEAF_FLAG else 0):
+    element_offsets = _get_element_offsets(page)
+    end = element_offsets.stop
+    for element_offset in element_offsets:
         _, position, key_length, value_length = _LEAF_ELEMENT.unpack_from(page, element_offset)
-        value_offset = element_offset + position + key_length
-        yield Entry(
-            page[element_offset + position : value_offset],
-            page[value_offset : value_offset + value_length],
-            page_offset + value_offset,
-        )
+        key_offset = element_offset + position
+        value_offset = key_offset + key_length
+        if key_offset < end or value_offset + value_length > len(page):
+            raise build_damage_error("an element overlaps another, or lies outside its page")
+
+        end = value_offset + value_length
+        yield Entry(page[key_offset:value_offset], page[value_offset:end], page_offset + value_offset)
 
 
 def _compute_checksum(meta: bytes) -> bytes:

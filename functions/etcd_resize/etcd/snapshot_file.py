@@ -3,7 +3,7 @@
 A snapshot is etcd's database, which is a bolt file, followed by its SHA-256 checksum (``Maintenance.Snapshot`` in
 etcd's rpc.proto). The bolt bucket ``key`` contains every revision of every key, in the order of the revisions.
 
-This module opens no files and no connections itself.
+This module opens no files and no connections itself. Its readers raise Refused for content that is damaged.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt
-from etcd_resize.etcd.bolt import Database, Entry, ReadAt
+from etcd_resize.etcd.bolt import Database, ReadAt
 from etcd_resize.model.membership import parse_host
 
 DIGEST_BYTES = hashlib.sha256().digest_size
@@ -29,19 +29,29 @@ _REQUIRED_BUCKETS = {b"key", b"meta", b"members", b"cluster"}
 """The buckets that every etcd 3 database has (``server/mvcc/buckets``)."""
 _ROOT_ROLE = b"root"
 """The role that has all permissions."""
-_PASSWORD_FIELD, _ROLES_FIELD = 2, 3
-"""The field numbers of ``User`` in etcd's auth.proto."""
-_KEY_FIELD, _CREATE_REVISION_FIELD, _MOD_REVISION_FIELD, _VERSION_FIELD, _VALUE_FIELD, _LEASE_FIELD = range(
-    1, 7
-)
-"""The field numbers of ``KeyValue`` in etcd's kv.proto."""
-_BLOB_FIELD = 3
-"""The number of the field of ``SnapshotResponse`` in etcd's rpc.proto that holds a chunk of the snapshot."""
-_TTL_FIELD = 2
-"""The number of the field of ``Lease`` in etcd's lease.proto that holds the granted TTL in seconds."""
+_VARINT, _BYTES = 0, 2
+"""The wire types of protobuf that etcd stores. A field is identified by its tag, which consists of its number and its
+wire type, so that a damaged record cannot give a field another type."""
+_MAX_VARINT_BITS = 64
+# These are the tags of ``User`` in etcd's auth.proto.
+_USER_NAME_TAG = 1 << 3 | _BYTES
+_PASSWORD_TAG = 2 << 3 | _BYTES
+_ROLES_TAG = 3 << 3 | _BYTES
+# These are the tags of ``KeyValue`` in etcd's kv.proto.
+_KEY_TAG = 1 << 3 | _BYTES
+_CREATE_REVISION_TAG = 2 << 3 | _VARINT
+_MOD_REVISION_TAG = 3 << 3 | _VARINT
+_VERSION_TAG = 4 << 3 | _VARINT
+_VALUE_TAG = 5 << 3 | _BYTES
+_LEASE_TAG = 6 << 3 | _VARINT
+_BLOB_TAG = 3 << 3 | _BYTES
+"""The tag of the field of ``SnapshotResponse`` in etcd's rpc.proto that holds a chunk of the snapshot."""
+_TTL_TAG = 2 << 3 | _VARINT
+"""The tag of the field of ``Lease`` in etcd's lease.proto that holds the granted TTL in seconds."""
 _REVISION_STRUCT = struct.Struct(">QcQ")
 """The layout of a key in the bucket ``key``: the revision, an underscore, and the index of the change within its
 transaction."""
+_MAX_REVISION = 2**63 - 1
 _TOMBSTONE = b"t"
 """The suffix that marks a revision as a deletion."""
 _COMPACTION_KEYS = b"finishedCompactRev", b"scheduledCompactRev"
@@ -90,7 +100,7 @@ def decode_snapshot_response(message: bytes) -> bytes:
 
     The protobuf library needs several times as long, because etcd3 requires its pure Python implementation.
     """
-    return bytes(dict(_decode_protobuf_fields(message)).get(_BLOB_FIELD, b""))
+    return bytes(dict(_decode_protobuf_fields(message)).get(_BLOB_TAG, b""))
 
 
 def is_valid_size(size: int) -> bool:
@@ -165,10 +175,7 @@ def open_snapshot(read: ReadAt, size: int) -> Database:
 
 def _open_complete_database(read: ReadAt, size: int) -> Database:
     """Open the database in the first ``size`` bytes. Raise Refused unless it has all its pages and etcd's buckets."""
-    # The root page of a truncated file can lie beyond its end, and S3 rejects such a range.
-    database = Database(lambda offset, length: read(offset, length) if offset < size else b"")
-    if (expected_size := database.page_count * database.page_size) > size:
-        raise Refused(f"it is incomplete: it has {size} of {expected_size} bytes", _CHOOSE_ANOTHER_REMEDY)
+    database = Database(read, size)
     if _REQUIRED_BUCKETS - set(database.buckets):
         raise Refused("it is a database of another program", _CHOOSE_ANOTHER_REMEDY)
     return database
@@ -180,35 +187,53 @@ def read_snapshot_metadata(read: ReadAt, size: int) -> SnapshotMetadata:
     This reads only small parts of the file. Use ``verify_stream`` to verify the whole file.
     """
     database = open_snapshot(read, size)
-    version = {entry.key: entry.value for entry in database.iter_entries(b"meta")}.get(b"storageVersion", b"")
-    users = {
-        entry.key.decode(errors="replace"): _decode_protobuf_fields(entry.value)
-        for entry in (database.iter_entries(b"authUsers") if _find_auth_enabled_entry(database) else ())
-    }
-    admins = [name for name, user in users.items() if (_ROLES_FIELD, _ROOT_ROLE) in user]
-    passwords = tuple(
-        (name, dict(users[name]).get(_PASSWORD_FIELD, b"").decode("ascii", "replace")) for name in admins
-    )
-    members = tuple(_format_stored_member(entry.value) for entry in database.iter_entries(b"members"))
+    meta = database.read_small_bucket(b"meta")
+    passwords = tuple(_iter_admin_passwords(database)) if _is_auth_enabled(database) else ()
+    members = database.read_small_bucket(b"members")
+
     return SnapshotMetadata(
-        version.decode("ascii", "replace"),
-        tuple(admins),
-        passwords,
-        _parse_revision(database.find_last_key(b"key")),
-        members,
+        version=meta.get(b"storageVersion", b"").decode("ascii", "replace"),
+        admins=tuple(name for name, _ in passwords),
+        passwords=passwords,
+        revision=_read_last_revision(database, meta),
+        members=tuple(map(_format_stored_member, members.values())),
     )
+
+
+def _iter_admin_passwords(database: Database) -> Iterator[tuple[str, str]]:
+    """Yield the name and the password's hash of each user with the root role."""
+    for entry in database.iter_entries(b"authUsers"):
+        fields = _decode_protobuf_fields(entry.value)
+        if (_USER_NAME_TAG, entry.key) not in fields:
+            raise bolt.build_damage_error("the record of a user is invalid")
+
+        if (_ROLES_TAG, _ROOT_ROLE) in fields:
+            password_hash = dict(fields).get(_PASSWORD_TAG, b"")
+            yield entry.key.decode(errors="replace"), password_hash.decode("ascii", "replace")
+
+
+def _parse_compacted_revision(meta: Mapping[bytes, bytes]) -> int:
+    """Return the revision of the last compaction, given the bucket ``meta``, or 0 if there was none."""
+    return max(_parse_revision(meta.get(key, b"")) for key in _COMPACTION_KEYS)
+
+
+def _read_last_revision(database: Database, meta: Mapping[bytes, bytes]) -> int:
+    """Return the revision of the last write, or 0 if there was none.
+
+    In older releases of etcd, a compaction removes the last change if that was a deletion. The compaction then has the
+    only record of its revision.
+    """
+    return max(_parse_revision(database.find_last_key(b"key")), _parse_compacted_revision(meta))
 
 
 def read_revision_range(read: ReadAt) -> tuple[int, int]:
     """Return the oldest and the newest revision at which etcd could read the keys of a snapshot.
 
-    The newest revision can be that of a compaction, which may have removed the last change if it was a deletion. A
-    new cluster has revision 1.
+    A new cluster has revision 1.
     """
     database = Database(read)
-    compactions = [entry.value for entry in database.iter_entries(b"meta") if entry.key in _COMPACTION_KEYS]
-    oldest = max([1, *map(_parse_revision, compactions)])
-    return oldest, max(oldest, _parse_revision(database.find_last_key(b"key")))
+    meta = database.read_small_bucket(b"meta")
+    return max(1, _parse_compacted_revision(meta)), max(1, _read_last_revision(database, meta))
 
 
 def iter_keys_up_to_revision(read: ReadAt, revision: int) -> Iterator[tuple[bytes, bool]]:
@@ -248,8 +273,8 @@ def iter_key_changes(read: ReadAt) -> Iterator[tuple[bytes, bytes | None, int]]:
     """
     for entry in Database(read).iter_entries(b"key"):
         fields = dict(_decode_protobuf_fields(entry.value))
-        value = None if len(entry.key) > _REVISION_STRUCT.size else fields.get(_VALUE_FIELD, b"")
-        yield fields.get(_KEY_FIELD, b""), value, fields.get(_LEASE_FIELD, 0)
+        value = None if len(entry.key) > _REVISION_STRUCT.size else fields.get(_VALUE_TAG, b"")
+        yield fields.get(_KEY_TAG, b""), value, fields.get(_LEASE_TAG, 0)
 
 
 def iter_record_locations(read: ReadAt) -> Iterator[tuple[bytes, int, int]]:
@@ -265,13 +290,13 @@ def iter_record_locations(read: ReadAt) -> Iterator[tuple[bytes, int, int]]:
 def parse_value_and_lease(record: bytes) -> tuple[bytes, int]:
     """Return the value and the lease ID in the record of a revision. The ID is 0 for a key without a lease."""
     fields = dict(_decode_protobuf_fields(record))
-    return fields.get(_VALUE_FIELD, b""), fields.get(_LEASE_FIELD, 0)
+    return fields.get(_VALUE_TAG, b""), fields.get(_LEASE_TAG, 0)
 
 
 def read_lease_ttls(read: ReadAt) -> dict[int, int]:
     """Return the granted TTL of each lease in seconds, by lease ID."""
     return {
-        int.from_bytes(entry.key, "big"): dict(_decode_protobuf_fields(entry.value)).get(_TTL_FIELD, 0)
+        int.from_bytes(entry.key, "big"): dict(_decode_protobuf_fields(entry.value)).get(_TTL_TAG, 0)
         for entry in Database(read).iter_entries(b"lease")
     }
 
@@ -284,12 +309,12 @@ def read_user_names(read: ReadAt) -> list[bytes]:
 def read_password_users(read: ReadAt) -> list[bytes] | None:
     """Return the names of the users that have a password, or None if authentication is disabled."""
     database = Database(read)
-    if not _find_auth_enabled_entry(database):
+    if not _is_auth_enabled(database):
         return None
     return [
         entry.key
         for entry in database.iter_entries(b"authUsers")
-        if dict(_decode_protobuf_fields(entry.value)).get(_PASSWORD_FIELD)
+        if dict(_decode_protobuf_fields(entry.value)).get(_PASSWORD_TAG)
     ]
 
 
@@ -299,7 +324,7 @@ def may_have_key_suffix(read: ReadAt, size: int, suffix: bytes) -> bool:
     This searches the raw bytes, which is much faster than reading the keys. A match proves nothing, because it can
     be a part of a value, or of a deleted key.
     """
-    pattern = suffix + _encode_varint(_CREATE_REVISION_FIELD << 3)  # This field follows the key.
+    pattern = suffix + _encode_varint(_CREATE_REVISION_TAG)  # This field follows the key.
     return any(
         pattern in read(offset, _CHUNK_BYTES + len(pattern)) for offset in range(0, size, _CHUNK_BYTES)
     )
@@ -320,8 +345,11 @@ def stream_edited_snapshot(
     """
     database = Database(read)
     revision = 1 + read_revision_range(read)[1]
+    if revision >= _MAX_REVISION:
+        raise bolt.build_damage_error("its revision is invalid")
+
     tombstones = [
-        (_REVISION_STRUCT.pack(revision, b"_", number) + _TOMBSTONE, _encode_bytes_field(_KEY_FIELD, key))
+        (_REVISION_STRUCT.pack(revision, b"_", number) + _TOMBSTONE, _encode_bytes_field(_KEY_TAG, key))
         for number, key in enumerate(sorted(deletions))
     ]
     revision += bool(tombstones)
@@ -360,20 +388,12 @@ def _parse_key(record: bytes) -> bytes:
     return record[offset : offset + length]
 
 
-def _find_auth_enabled_entry(database: Database) -> Entry | None:
-    """Return the database entry that enables authentication, or None if authentication is disabled."""
-    return next(
-        (
-            entry
-            for entry in database.iter_entries(b"auth")
-            if entry.key == b"authEnabled" and entry.value == _AUTH_ENABLED
-        ),
-        None,
-    )
+def _is_auth_enabled(database: Database) -> bool:
+    return database.read_small_bucket(b"auth").get(b"authEnabled") == _AUTH_ENABLED
 
 
 def _decode_protobuf_fields(message: bytes) -> list[tuple[int, Any]]:
-    """Decode a protobuf message into pairs of field number and value.
+    """Decode a protobuf message into pairs of tag and value.
 
     Only varints and length-delimited fields are supported, because etcd stores no other types.
     """
@@ -381,29 +401,29 @@ def _decode_protobuf_fields(message: bytes) -> list[tuple[int, Any]]:
     while offset < len(message):
         tag = message[offset]
         number, offset = _decode_varint(message, offset + 1)
-        if tag & 7:
-            fields.append((tag >> 3, message[offset : offset + number]))
-            offset += number
+        if tag & 7 == _VARINT:
+            fields.append((tag, number))
         else:
-            fields.append((tag >> 3, number))
+            fields.append((tag, message[offset : offset + number]))
+            offset += number
     return fields
 
 
 def _encode_new_key(key: bytes, value: bytes, revision: int) -> bytes:
     """Encode the ``KeyValue`` of a key that is created in this revision, without a lease."""
-    numbers = {_CREATE_REVISION_FIELD: revision, _MOD_REVISION_FIELD: revision, _VERSION_FIELD: 1}
+    numbers = {_CREATE_REVISION_TAG: revision, _MOD_REVISION_TAG: revision, _VERSION_TAG: 1}
     return b"".join(
         [
-            _encode_bytes_field(_KEY_FIELD, key),
-            *(_encode_varint(field_number << 3) + _encode_varint(n) for field_number, n in numbers.items()),
-            _encode_bytes_field(_VALUE_FIELD, value),
+            _encode_bytes_field(_KEY_TAG, key),
+            *(_encode_varint(tag) + _encode_varint(number) for tag, number in numbers.items()),
+            _encode_bytes_field(_VALUE_TAG, value),
         ]
     )
 
 
-def _encode_bytes_field(field_number: int, content: bytes) -> bytes:
+def _encode_bytes_field(tag: int, content: bytes) -> bytes:
     """Encode a length-delimited protobuf field."""
-    return _encode_varint(field_number << 3 | 2) + _encode_varint(len(content)) + content
+    return _encode_varint(tag) + _encode_varint(len(content)) + content
 
 
 def _encode_varint(value: int) -> bytes:
@@ -417,9 +437,13 @@ def _encode_varint(value: int) -> bytes:
 
 def _format_stored_member(record: bytes) -> str:
     """Format a member's JSON record from the database as ``name@host``."""
-    member = json.loads(record)
-    urls = member.get("peerURLs") or [""]
-    return f"{member.get('name', '')}@{parse_host(urls[0])}"
+    try:
+        member = json.loads(record)
+        urls = member.get("peerURLs") or [""]
+        return f"{member.get('name', '')}@{parse_host(urls[0])}"
+    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        # An error with a cause would count as a failed call, and not as evidence about the file.
+        raise bolt.build_damage_error("the record of a member is invalid") from None
 
 
 def _decode_varint(data: bytes, offset: int) -> tuple[int, int]:
@@ -431,4 +455,6 @@ def _decode_varint(data: bytes, offset: int) -> tuple[int, int]:
         shift += 7
         if byte < 0x80:  # noqa: PLR2004 - the last byte of a varint
             break
+        if shift > _MAX_VARINT_BITS:
+            raise bolt.build_damage_error("a record has a number of more than 64 bits")
     return value, offset
