@@ -68,13 +68,14 @@ class RestoreSnapshot:
     never stored."""
 
 
-AGENT_VERSION = "0.15.0"
+AGENT_VERSION = "0.17.0"
 """The release that last changed the programs that run on the instances.
 
 Older instances start etcd even if its data was lost (before 0.4.0), do not limit its memory (before 0.5.0), cannot
-upload their data (before 0.6.0), accept unsigned commands (before 0.7.0), can lose their files in a power cut, or show
-presigned URLs to their local users (before 0.15.0). A member keeps the programs that its instance was created with, so
-the output ``Outdated`` lists the members with older programs.
+upload their data (before 0.6.0), accept unsigned commands (before 0.7.0), can lose their files in a power cut, show
+presigned URLs to their local users (before 0.15.0), or can stop a crashed etcd before it has applied its log (before
+0.17.0). A member keeps the programs that its instance was created with, so the output ``Outdated`` lists the members
+with older programs.
 """
 ADVERTISED_NAME = "AdvertisedName"
 """The launch setting with the DNS name that a member advertises beside its address. It is empty if there is none."""

@@ -136,6 +136,7 @@ print_membership() {
     if is_stopped; then
         flock --shared --nonblock "$LOCK_FILE" sed 's/^/resting /' "$REVISION_FILE"
     fi
+    print_replay
     # A drain restarts etcd, which would then lose the deleted files.
     deleted_files=$(list_deleted_files)
     if [ -n "$deleted_files" ]; then
@@ -145,6 +146,17 @@ print_membership() {
     fi
     [ -z "$UPLOADS" ] || echo "sent: $(cat "$UPLOAD_RESULT_FILE" 2>/dev/null)"
     echo "staging: $(read_staging_result)"
+}
+
+# Print whether etcd has applied its write-ahead log before its stop, or that a stop is still waiting for that.
+#
+# This must follow the line "resting", so that a stop which ends between the two cannot be reported without its result.
+print_replay() {
+    if is_stopped; then
+        [ ! -e "$REPLAY_FILE" ] || echo "replay $(cat "$REPLAY_FILE")"
+    elif [ -e "$REPLAY_LOCK_FILE" ] && ! flock --shared --nonblock "$REPLAY_LOCK_FILE" true; then
+        echo replay running
+    fi
 }
 
 # Print the result of the last staging. A staging that no longer holds its lock is not running, whatever it has reported.

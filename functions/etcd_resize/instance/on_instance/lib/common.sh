@@ -25,6 +25,8 @@ RESTORING_JOIN_FILE=join.restoring
 JOINED_FILE=joined
 # The revision of a stopped member's data.
 REVISION_FILE=revision
+# Whether etcd had applied its write-ahead log at that revision: "finished", "unfinished" or "failed".
+REPLAY_FILE=replay
 # Disk space that is given up when the disk is full, so that the files above can still be written.
 RESERVE_FILE=reserve
 CA_FILE=ca.pem
@@ -40,6 +42,8 @@ LOCK_FILE=${RUNTIME_DIR:?}/lock
 PENDING_JOIN_FILE=$RUNTIME_DIR/join.pending
 # Exists while a power cut could still undo a stop.
 UNSYNCED_STOP_FILE=$RUNTIME_DIR/stop.unsynced
+# Held by a stop from the moment that it waits for etcd to apply its write-ahead log.
+REPLAY_LOCK_FILE=$RUNTIME_DIR/replay-lock
 # The progress or the error of a restore.
 RESTORE_MESSAGE_FILE=$RUNTIME_DIR/restore-message
 # The result of the last database upload.

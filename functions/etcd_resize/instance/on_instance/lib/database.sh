@@ -23,6 +23,8 @@ BUCKET_HEADER_SIZE=16
 EMPTY_DATABASE_REVISION=1
 # The pages of a damaged file could form a cycle.
 MAX_TREE_DEPTH=20
+# The trees that are searched have about a dozen elements.
+MAX_SEARCHED_ELEMENTS=100
 
 # Print bytes of the database in a format of od. Usage: read_bytes FORMAT POSITION SIZE
 read_bytes() {
@@ -60,17 +62,23 @@ has_key() {
         [ "$(read_bytes c "$(locate_key "$1")" ${#2})" = "$2" ]
 }
 
-# Print the position of the value of a key in a small tree, or fail. Usage: search_tree PAGE KEY DEPTH
+# Print the position of the value of a key in a small tree, or fail. Usage: search_tree PAGE KEY
 search_tree() {
-    local element
-    [ "$3" -lt "$MAX_TREE_DEPTH" ] || return
-    for element in $(list_elements "$1"); do
-        if is_branch_page "$1"; then
-            search_tree "$(follow_page_pointer $((element + BRANCH_CHILD_PAGE_OFFSET)))" "$2" $(($3 + 1)) && return
-        elif has_key "$element" "$2"; then
-            echo $(($(locate_key "$element") + ${#2}))
-            return
-        fi
+    local key="$2" page element searched=0
+    # The arguments are the pages that remain to be searched.
+    set -- "$1"
+    while [ $# -gt 0 ]; do
+        page=$1
+        shift
+        for element in $(list_elements "$page"); do
+            [ $((searched += 1)) -le "$MAX_SEARCHED_ELEMENTS" ] || return
+            if is_branch_page "$page"; then
+                set -- "$@" "$(follow_page_pointer $((element + BRANCH_CHILD_PAGE_OFFSET)))"
+            elif has_key "$element" "$key"; then
+                echo $(($(locate_key "$element") + ${#key}))
+                return
+            fi
+        done
     done
     return 1
 }
@@ -88,7 +96,7 @@ read_meta_page() {
 # Print the position of the root page of the bucket with the given name, or fail.
 locate_bucket() {
     local bucket
-    bucket=$(search_tree "$root_page" "$1" 0) || return
+    bucket=$(search_tree "$root_page" "$1") || return
     if [ "$(read_uint64 "$bucket")" = 0 ]; then
         echo $((bucket + BUCKET_HEADER_SIZE))
     else
@@ -99,7 +107,7 @@ locate_bucket() {
 # Print the position of the value of a key in a small bucket, or fail. Usage: locate_value BUCKET KEY
 locate_value() {
     local page
-    read_meta_page && page=$(locate_bucket "$1") && search_tree "$page" "$2" 0
+    read_meta_page && page=$(locate_bucket "$1") && search_tree "$page" "$2"
 }
 
 # Print the revision of the last key. With a damaged file, this fails or prints nothing.
@@ -119,10 +127,29 @@ find_last_revision() {
     fi
 }
 
+# Print the revision that a key of the bucket "meta" holds, or fail.
+find_compacted_revision() {
+    local position
+    position=$(locate_value meta "$1") && read_big_endian_uint64 "$position"
+}
+
 # Print the revision of the database, or 0 if there is no readable one.
+#
+# In older releases of etcd, a compaction removes the last change if that was a deletion. The compaction then has the
+# only record of its revision.
 read_database_revision() {
-    local revision
+    local revision key compacted
     revision=$(find_last_revision 2>/dev/null)
-    is_number "$revision" || revision=0
+    if ! is_number "$revision"; then
+        echo 0
+        return
+    fi
+
+    for key in finishedCompactRev scheduledCompactRev; do
+        compacted=$(find_compacted_revision "$key" 2>/dev/null)
+        if is_number "$compacted" && [ "$compacted" -gt "$revision" ]; then
+            revision=$compacted
+        fi
+    done
     echo "$revision"
 }
