@@ -205,6 +205,14 @@ class InstanceStatus:
         return NOT_ADDED_ERROR in self.last_message and not self.joined
 
     @property
+    def may_have_failed_start(self) -> bool:
+        """Return whether ``last_message`` may explain an exit of etcd. Otherwise, it is just the log's last line.
+
+        An old agent does not report whether etcd has exited.
+        """
+        return self.fatal_error is None or bool(self.fatal_error or self.restarts)
+
+    @property
     def rejects_its_options(self) -> bool:
         """Return whether the instance's etcd has exited because of its flags, before it contacted any member."""
         return (self.fatal_error or "").startswith(_OPTION_ERROR_PREFIXES)

@@ -13,6 +13,7 @@ from etcd_resize.model.instance_status import (
     FAILED,
     READY,
     RESTORE_FAILED_PREFIX,
+    RESTORING_PREFIX,
     UNFIT_MESSAGE_PREFIX,
     UNREACHABLE,
     InstanceStatus,
@@ -79,6 +80,8 @@ _SAFE_NAME_PATTERN = re.compile(r"[A-Za-z0-9_.-]+")
 LEARNER_START_TIMEOUT_SECONDS = 5.0
 """How long a learner may take to start, while its etcd retries once a second. After the timeout, the learner is
 removed, receives its join command again, and is added again."""
+USUAL_CONTACT_SECONDS = 15.0
+"""How long the etcd of a new instance may need to reach the other members, before the wait is worded as a problem."""
 MAX_JOIN_ATTEMPTS = 3
 """The maximum number of times that a member is added if its etcd does not start."""
 CRASH_LOOP_UPTIME_SECONDS = 5
@@ -391,7 +394,9 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
         if not target.is_recovered and (exits := _count_failed_starts(status)) >= MAX_ETCD_EXITS:
             cause = explain_failed_start(first.name, status)
             return (Refuse(f"the etcd of {first.name} stopped {exits} times: {cause.text}", cause.remedy),)
-        reason = f"{first.identity.name} has not started etcd yet: {status.last_message or 'it has logged nothing'}"
+        reason = f"{first.identity.name} has not started etcd yet"
+        if status.may_have_failed_start or status.last_message.startswith(RESTORING_PREFIX):
+            reason += f": {status.last_message or 'it has logged nothing'}"
         remedy = CHECK_OPTIONS_REMEDY
         if is_first_member_at_work(status):
             remedy = f"{SLOW_START_REMEDY}, or increase TimeoutSeconds. With little data, {remedy}"
@@ -488,8 +493,18 @@ def _plan_add_learner(
         and progress.waited >= LEARNER_START_TIMEOUT_SECONDS
     ):
         return (command,)  # The member was removed externally, but still has its data.
+    return (_plan_wait_for_contact(name, status, progress),)
+
+
+def _plan_wait_for_contact(name: str, status: InstanceStatus, progress: Progress) -> Wait:
+    """Wait for the etcd of a new instance to reach the members. Only an exit or a long wait suggests a problem."""
     cause = explain_missing_contact(name, status)
-    return (Wait("unreachable", cause.text, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=cause.remedy),)
+    is_overdue = progress.waited_for == "unreachable" and progress.waited >= USUAL_CONTACT_SECONDS
+
+    reason = cause.text
+    if cause.kind == "join" and not (status.may_have_failed_start or is_overdue):
+        reason = f"{name} has not contacted the other members yet"
+    return Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=cause.remedy)
 
 
 def _plan_promotion(

@@ -178,6 +178,36 @@ def test_new_member_gets_join_command_before_it_is_added_as_learner(size: int) -
     ]
 
 
+@pytest.mark.parametrize(
+    ("fatal_error", "restarts", "waited", "expected"),
+    [
+        ("", 0, 1.0, "has not contacted the other members yet"),
+        ("", 0, 20.0, "cannot reach the other members: its etcd has logged no error"),
+        ("", 1, 1.0, "cannot reach the other members: the last line"),
+        ("the last line", 0, 1.0, "cannot reach the other members: the last line"),
+    ],
+)
+def test_log_of_joining_member_is_a_cause_only_after_its_etcd_has_exited(
+    fatal_error: str, restarts: int, waited: float, expected: str
+) -> None:
+    goal = build_goal(1, 9, added=1)
+    command = JoinCommand(goal.members[1], "m1=http://10.0.0.1:2380,m9=http://10.0.0.9:2380")
+    progress = Progress(accepted_commands=frozenset({command}), waited_for="unreachable", waited=waited)
+    status = replace(READY_STATUS, last_message="the last line", fatal_error=fatal_error, restarts=restarts)
+    assert plan_steps(goal, build_healthy_view(1), progress, status=status) == [f"wait: m9 {expected}"]
+
+
+@pytest.mark.parametrize(
+    ("message", "detail"), [("added member", ""), ("is restoring a", ": is restoring a")]
+)
+def test_wait_for_first_member_quotes_its_progress_but_no_harmless_log(message: str, detail: str) -> None:
+    goal = build_goal(1)
+    command = JoinCommand(goal.members[0], "m1=http://10.0.0.1:2380", "new")
+    status = replace(READY_STATUS, last_message=message, fatal_error="", restarts=0)
+    steps = plan_steps(goal, None, Progress(accepted_commands=frozenset({command})), status=status)
+    assert steps == [f"wait: m1 has not started etcd yet{detail}"]
+
+
 def test_learner_is_added_only_after_its_etcd_reaches_cluster() -> None:
     goal = build_goal(1, 9, added=1)
     (command, add, _) = plan_reconciliation(

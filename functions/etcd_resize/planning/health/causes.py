@@ -112,9 +112,13 @@ def explain_missing_contact(name: str, status: InstanceStatus) -> Problem:
         return Problem("options", f"the etcd of {name} rejects its options: {status.fatal_error}", remedy)
     if cause := _find_resource_problem(MemberEvidence(name, status=status, is_learner=True)):
         return replace(_advise_parameter(cause), text=f"{name} cannot start its etcd: {cause.text}")
+
+    evidence = "its etcd has logged no error"
+    if status.may_have_failed_start:
+        evidence = status.last_message or "its etcd has logged nothing"
     return Problem(
         "join",
-        f"{name} cannot reach the other members: {status.last_message or 'its etcd has logged nothing'}",
+        f"{name} cannot reach the other members: {evidence}",
         f"if its connections fail, open port 2380 between all members. Otherwise, {CHECK_OPTIONS_REMEDY}",
     )
 
