@@ -26,8 +26,8 @@ def add_global_options(
 ) -> str:
     """Insert the user's global options into each ``etcd-resize`` and ``aws`` command of a message that lacks them.
 
-    They go before the subcommand, so that an option which the message itself adds takes precedence. A command
-    in ``$(…)`` stays as it is, because it belongs to a script for another machine. So does a command within
+    They go before the subcommand, so that an option which the message itself adds takes precedence. An ``aws``
+    command in ``$(…)`` stays as it is, because it belongs to a script for another machine. So does a command within
     one of the ``arguments`` that the user has typed.
     """
     options_by_program = {
@@ -44,7 +44,7 @@ def add_global_options(
         return f"{match['program']} {options}{match['subcommand'] or ''}"
 
     names = "|".join(sorted(subcommands))
-    programs = rf"etcd-resize(?= (?:{names})(?![\w-]))|aws(?= {_AWS_COMMAND_PATTERN})"
+    programs = rf"etcd-resize(?= (?:{names})(?![\w-]))|(?<!\$\()aws(?= {_AWS_COMMAND_PATTERN})"
     # The reason of a stack's failure names the stack after the subcommand. That option is not repeated.
     same_stack = rf"(?P<subcommand>(?: \w+){{1,2}}) --stack {re.escape(global_options.stack or '')}(?![\w-])"
     user_texts = [value for value in arguments if re.search("[ '\"]", value)]
@@ -52,6 +52,6 @@ def add_global_options(
         *(re.escape(repr(value)) for value in user_texts),
         QUOTED_TEXT_PATTERN,
         *(re.escape(value) for value in user_texts if value.strip()),
-        rf"(?<![\w/.-])(?<!\$\()(?P<program>{programs})(?:{same_stack})?",
+        rf"(?<![\w/.-])(?P<program>{programs})(?:{same_stack})?",
     )
     return re.sub("|".join(alternatives), complete_command, text)
