@@ -5,7 +5,13 @@ docs/reference/errors.md is generated from this table. Run ``make errors`` after
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, replace
+from itertools import takewhile
+
+_CLUSTER_COMMAND_PATTERN = re.compile(r"etcd-resize (?!help|list|role|vpc|why)[a-z]")
+"""Matches a subcommand that needs a stack of the project's template."""
+_SENTENCE_END_PATTERN = re.compile(r"(?<=\.) ")
 
 
 @dataclass(frozen=True)
@@ -29,8 +35,18 @@ class Advice:
     applies_at_runtime: bool = False
     """Whether the remedy also applies outside a deployment, if an invocation of a function fails with this error."""
 
+    def adapt_to_foreign_template(self) -> Advice:
+        """Return the advice up to the first sentence whose command would refuse a stack with the user's template."""
+        sentences = _SENTENCE_END_PATTERN.split(self.remedy)
+        usable = takewhile(lambda sentence: not _CLUSTER_COMMAND_PATTERN.search(sentence), sentences)
+        return replace(self, remedy=" ".join(usable))
+
 
 _GRANT_LINK = "[get the call allowed](../incidents/missing-permission.md)"
+_RENAME_WARNING = (
+    "If you have renamed a nested cluster in your template, **restore its logical ID**. With another `Domain`,"
+    " CloudFormation would replace the cluster with an empty one."
+)
 AWS_ERROR_ADVICE = (
     Advice(
         ("must have values",),
@@ -43,7 +59,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("ConflictingDomainExists",),
-        "Another stack in this VPC has the same `Domain`. Choose another one.",
+        f"Another stack in this VPC has the same `Domain`. {_RENAME_WARNING} Otherwise, choose another `Domain`.",
     ),
     Advice(
         ("conflicts with another subnet",),
@@ -56,7 +72,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("has already been associated with the hosted zone",),
-        "The VPC has a zone of this name. Choose another `Domain`, or delete the zone if no stack uses it.",
+        f"The VPC has a zone of this name. {_RENAME_WARNING} Otherwise, choose another `Domain`, or delete the zone"
+        " if no stack uses it.",
     ),
     Advice(
         ("instance … may not be terminated",),

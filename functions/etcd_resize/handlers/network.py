@@ -315,7 +315,11 @@ def _check_domain_available(zone: str, domain: str, provider: str, *, is_new: bo
         return
     if providers and provider not in providers:
         names = ", ".join(sorted(members.values()))
-        raise Refused(f"Domain {domain} has the members of another cluster ({names})", "set another Domain")
+        raise Refused(
+            f"Domain {domain} has the members of another cluster ({names})",
+            "if you have renamed its nested stack, restore the logical ID, or an empty cluster replaces it. Otherwise,"
+            " set another Domain",
+        )
 
 
 def _check_new_subnets_reach_s3(request: Event) -> None:
