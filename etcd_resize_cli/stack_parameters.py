@@ -9,8 +9,22 @@ from typing import Self
 from etcd_resize.model.dns import normalize_name
 from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER, AutomaticReplacement
+from etcd_resize_cli.errors import CommandError
 
 DEFAULT_MARKER = "blue"
+
+
+class MissingParameterError(CommandError, KeyError):
+    """The stack's template lacks a parameter that the command needs, because the user has written or edited it."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            f"the stack's template has no parameter {name}, which this command needs: change the cluster by deploying"
+            " that template, for example with sam deploy"
+        )
+
+    def __str__(self) -> str:
+        return str(self.args[0])  # KeyError would add quotes.
 
 
 class _TextParameter:
@@ -33,7 +47,7 @@ class StackParameters(Mapping[str, str]):
     compares or prints parameters.
 
     The stack of an earlier release or of a custom template can lack any parameter. If no default can stand for the
-    missing value, the attribute raises KeyError.
+    missing value, the attribute raises ``MissingParameterError``.
     """
 
     alarm_topic_arn = _TextParameter("AlarmTopicArn")
@@ -84,6 +98,11 @@ class StackParameters(Mapping[str, str]):
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._values!r})"
 
+    def _get_required(self, name: str) -> str:
+        if name not in self:
+            raise MissingParameterError(name)
+        return self[name]
+
     @property
     def has_size(self) -> bool:
         """Return whether ``size`` is known. Other kinds of stacks have none, and a user can request a malformed one."""
@@ -92,7 +111,7 @@ class StackParameters(Mapping[str, str]):
     @property
     def size(self) -> int:
         """Return the number of the stack's members."""
-        return int(self["ClusterSize"])
+        return int(self._get_required("ClusterSize"))
 
     @property
     def cluster_name(self) -> str:
@@ -122,12 +141,12 @@ class StackParameters(Mapping[str, str]):
     @property
     def vpc_id(self) -> str:
         """Return the ID of the stack's VPC."""
-        return self["VpcId"]
+        return self._get_required("VpcId")
 
     @property
     def subnets(self) -> list[str]:
         """Return the IDs of the subnets. Member N runs in entry N, and a list that is too short is repeated."""
-        return self["SubnetIds"].replace(",", " ").split()
+        return self._get_required("SubnetIds").replace(",", " ").split()
 
     @property
     def route_tables(self) -> list[str]:
@@ -142,7 +161,7 @@ class StackParameters(Mapping[str, str]):
     @property
     def volume_gib(self) -> int:
         """Return the size of a new member's volume."""
-        return int(self["VolumeSize"])
+        return int(self._get_required("VolumeSize"))
 
     @property
     def quota_bytes(self) -> int | None:

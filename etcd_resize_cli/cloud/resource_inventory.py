@@ -20,6 +20,7 @@ from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import REPAIR_COMMAND, Problem
 from etcd_resize.model.aws.stack_status import StackStatus, WayOut
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     fetch_processed_template,
@@ -77,8 +78,6 @@ CHECKED_RESOURCE_TYPES = {
 }
 NOT_FOUND_CODE_PATTERN = re.compile(r"NotFound|^NoSuch|^404$")
 """The AWS error codes that mean that a resource does not exist."""
-REPAIR_METADATA_KEY = "EtcdResizeRepair"
-"""The ``Metadata`` key that marks a template from which ``missing_resources`` has temporarily removed resources."""
 CHECK_PURPOSE = "check for deleted resources"
 MAX_CONCURRENT_CALLS = 64
 """The size of the thread pool, which is more than one stack needs. The calls are spread over ten services."""

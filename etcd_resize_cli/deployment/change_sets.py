@@ -27,10 +27,11 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stack_failures import find_validation_failures
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
+    describe_stack,
     find_deleted_failed_stack,
     find_stack,
     get_cluster_stack,
-    require_cluster_stack,
+    require_project_stack,
     require_updatable,
 )
 from etcd_resize_cli.cloud.ec2 import image_parameter
@@ -41,7 +42,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.command_line import CommandLine
 from etcd_resize_cli.deployment import parameters, release_template, replacement
-from etcd_resize_cli.deployment.checks import preflight
+from etcd_resize_cli.deployment.checks import preflight, user_resources
 from etcd_resize_cli.deployment.checks.release_change import find_release_change
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.drift import Drift, print_samconfig_note
@@ -98,6 +99,21 @@ class StackChanger:
     def announce(self, descriptions: Iterable[str]) -> None:
         """Warn about risks, and give a user at a terminal time to cancel. Raise CommandError if they do."""
         announce_risks(descriptions, wait=self.needs_confirmation and not self.dry_run)
+
+    def check_template_is_replaceable(self) -> None:
+        """Raise CommandError if a deployment would replace a template of the user, or remove the user's resources.
+
+        A dry run only warns of the latter.
+        """
+        stack = describe_stack(self.account, self.name)
+        if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
+            return
+
+        if self.dry_run:
+            stack = require_project_stack(self.account, stack)
+            user_resources.warn_about_unreplaceable_template(self.account, stack)
+        else:
+            user_resources.require_replaceable_template(self.account, stack)
 
     def deploy(
         self, upload: Callable[[], str], requested: Mapping[str, str], declared: Collection[str]
@@ -172,6 +188,8 @@ class StackChanger:
         }
         requested = {**parameters.parse_assignments(assignments, declared), **requested}
         release_template.check_characters(requested)
+        if not stack.kind.is_foreign:
+            release_template.check_numbers(requested)
         image_parameter.require_image_parameter(self.account, stack, requested)
         self._run_preflight(requested, stack.parameters)
         announce_risks(risks.describe_empty_values(stack.parameters, StackParameters(requested)), wait=False)
@@ -215,13 +233,18 @@ class StackChanger:
         """Return the existing stack, after checking that a deployment can proceed. Return None if there is no stack.
 
         A deployment can proceed if the stack can be updated, or if its creation has failed. Raise CommandError if
-        the stack is not an etcd cluster, or if its status allows no deployment. A dry run also raises CommandError
+        the template must not be replaced, or if its status allows no deployment. A dry run also raises CommandError
         for a stack whose creation has failed.
         """
         stack = find_stack(self.account, self.name)
         if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
             return None
-        require_cluster_stack(self.account, stack)
+
+        if self.dry_run:
+            require_project_stack(self.account, stack)
+        else:
+            user_resources.require_replaceable_template(self.account, stack)
+
         if stack.was_created:
             return require_updatable(stack)
         if self.dry_run:
@@ -332,8 +355,17 @@ class StackChanger:
                 self._set_termination_protection(stack)
                 self._print_samconfig_note(stack, drift, template)
                 return stack
-            raise UpdateError(explain_failures(self.account, failures) or reason) from error
-        for text in filter(None, (plan, *drift.describe_for_terraform(request))):
+            raise UpdateError(
+                explain_failures(self.account, failures, kind=pending_stack.kind) or reason
+            ) from error
+        for text in filter(
+            None,
+            (
+                plan,
+                *drift.describe_for_terraform(request),
+                *drift.describe_for_parent(pending_stack, request),
+            ),
+        ):
             self.echo(text)
         if self.dry_run:
             self._print_preview_and_delete_change_set(
@@ -434,7 +466,7 @@ class StackChanger:
                 " change until it has finished. etcd-resize status shows what it is waiting for."
             )
         elif status not in {StackStatus.CREATE_COMPLETE, StackStatus.UPDATE_COMPLETE}:
-            raise UpdateError(explain_last_failure(self.account, stack.id))
+            raise UpdateError(explain_last_failure(self.account, stack.id, StackStatus.UNKNOWN, stack.kind))
 
     def _describe_pending_protection(self, stack: Stack) -> str:
         """Return the note that the requested termination protection is not set yet, or else an empty string.

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import math
 import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self
+
+import yaml
 
 from etcd_resize.aws import parse_tags
 from etcd_resize.model.formats.text import format_command, format_name
@@ -28,7 +31,7 @@ _ACCOUNT_PATTERN = re.compile(r":(\d{12}):")
 
 @dataclass(frozen=True)
 class Drift:
-    """The change of a stack's parameters that the files of Terraform or sam may not know about."""
+    """The change of a stack's parameters that a parent stack, or the files of Terraform or sam, may not know about."""
 
     stack: str
     after: Mapping[str, str]
@@ -59,6 +62,19 @@ class Drift:
             and (lines := hcl.format_changed_arguments(request, self.changed))
         ):
             yield self._format_warning(f"Terraform manages {self.stack}, and its next apply", "set", lines)
+
+    def describe_for_parent(self, stack: Stack, request: Mapping[str, Any]) -> Iterator[str]:
+        """Yield a warning if the parameters of a nested stack change, and one if the ``request`` has a template."""
+        if not stack.root_id:
+            return
+
+        deployment = f"{stack.name} is nested in {stack.parent_name}, whose next deployment"
+        if self.changed:
+            lines = yaml.safe_dump({"Parameters": dict(self.changed)}, width=math.inf).splitlines()
+            instruction = f"set these properties of the nested stack in the template of {stack.parent_name}"
+            yield self._format_warning(deployment, instruction, [f"  {line}" for line in lines])
+        if "TemplateURL" in request:
+            yield describe_template_of_parent(stack)
 
     def describe_for_samconfig(self, options: GlobalOptions, region: str) -> Iterator[str]:
         """Yield a warning for each environment of the user's samconfig file that would undo the change.
@@ -97,6 +113,15 @@ class Drift:
             else "will undo this change. To keep it"
         )
         return "\n".join([f"Warning: {deployment} {effect}, {instruction}:", *lines])
+
+
+def describe_template_of_parent(stack: Stack) -> str:
+    """Return the warning for a nested stack that gets a template from somewhere else than its parent."""
+    return (
+        f"Warning: {stack.name} is nested in {stack.parent_name}, whose next deployment sets its template and its"
+        f" parameters again. It fails if its release is older than the stack's, so update the template that"
+        f" {stack.parent_name} nests, too."
+    )
 
 
 def print_samconfig_note(stack: Stack, options: GlobalOptions, region: str) -> None:

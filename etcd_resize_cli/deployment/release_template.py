@@ -9,6 +9,7 @@ import base64
 import email
 import gzip
 import json
+import re
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
@@ -24,12 +25,15 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.planning.rules import find_volume_size_error
 from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment import parameters
+from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.input_files import read_small_file
 from etcd_resize_cli.templates import TemplateEvaluator
 
 PLACEHOLDER_IMAGE_ID, PLACEHOLDER_ADDRESS = "ami-00000000", "10.0.0.11"
 DYNAMIC_REFERENCE_PREFIX = "{{resolve:"
 """The start of a value that CloudFormation replaces before the functions see it."""
+WHOLE_NUMBER_PATTERN = re.compile(r"[0-9]+")
+NUMBER_PATTERN = re.compile(r"[-+]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?")
 DATA_URL_PREFIX = "data:,"
 """The prefix of a URL that contains the text of a file inline, in an Ignition document."""
 
@@ -111,6 +115,27 @@ def get_allowed_values() -> dict[str, list[str]]:
 def check_characters(values: Mapping[str, str]) -> None:
     """Raise CommandError if a value has a character that the main template refuses for its parameter."""
     parameters.check_characters(values, release_files.load_template()["Parameters"])
+
+
+def check_numbers(values: Mapping[str, str]) -> None:
+    """Raise CommandError if a numeric parameter has a value that CloudFormation or the functions would refuse.
+
+    CloudFormation accepts a fraction, but the functions take only whole numbers for their settings.
+    """
+    types = get_parameter_types()
+    settings = release_files.load_template()["Resources"]["Settings"]["Properties"]
+    problems = []
+
+    for name, value in values.items():
+        if types.get(name) != "Number":
+            continue
+        if name in settings and not WHOLE_NUMBER_PATTERN.fullmatch(value):
+            problems.append(f"{name} must be a whole number, and not {value!r}")
+        elif not NUMBER_PATTERN.fullmatch(value):
+            problems.append(f"{name} must be a number, and not {value!r}")
+
+    if problems:
+        raise CommandError("; ".join(problems))
 
 
 def check_new_stack_settings(name: str, requested: Mapping[str, str]) -> None:

@@ -10,8 +10,8 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     find_stack,
-    require_cluster_stack,
     require_operable,
+    require_project_stack,
 )
 from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.network import networks
@@ -20,6 +20,8 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
 from etcd_resize_cli.deployment.checks import preflight
+from etcd_resize_cli.deployment.checks.user_resources import describe_added_resources
+from etcd_resize_cli.deployment.drift import describe_template_of_parent
 from etcd_resize_cli.deployment.parameters import check_allowed_values
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
@@ -102,6 +104,7 @@ def _describe_invalid_values(chosen: Mapping[str, str]) -> str:
     try:
         check_allowed_values(chosen, release_template.get_allowed_values())
         release_template.check_characters(chosen)
+        release_template.check_numbers(chosen)
     except CommandError as error:
         return str(error)
     return ""
@@ -112,7 +115,14 @@ def _find_created_stack(account: Account, name: str, echo: Callable[[str], None]
     stack = find_stack(account, name)
     if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
         return None
-    require_cluster_stack(account, stack)
+
+    # With this environment, sam deploy puts the project's template on the stack.
+    require_project_stack(account, stack)
+    if added := describe_added_resources(account, stack):
+        echo(f"Warning: {added}. sam deploy removes them, unless it deploys your edited template.")
+    if stack.root_id:
+        echo(describe_template_of_parent(stack))
+
     if stack.was_created and stack.status != StackStatus.CREATE_FAILED:
         return require_operable(stack)
     echo(f"The first deploy of {name} failed. Before sam can create it again, run etcd-resize delete")

@@ -11,7 +11,6 @@ from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     find_stack,
-    require_cluster_stack,
     require_updatable,
 )
 from etcd_resize_cli.cloud.iam import roles
@@ -20,6 +19,8 @@ from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import hcl, release_template
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
+from etcd_resize_cli.deployment.checks.user_resources import require_replaceable_template
+from etcd_resize_cli.deployment.drift import describe_template_of_parent
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
 
@@ -38,7 +39,9 @@ def upload_release_and_generate_terraform_config(
             " cloudformation delete-stack"
         )
     if stack:
-        require_cluster_stack(account, stack)
+        require_replaceable_template(account, stack)
+        if stack.root_id:
+            echo(describe_template_of_parent(stack))
         parameters = _get_parameters_to_import(require_updatable(stack), vpc)
     else:
         network, notes = networks.choose_network_parameters(account, vpc)

@@ -39,9 +39,12 @@ from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.checks import jobs, ownership
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
+from etcd_resize_cli.diagnosis.preconditions import is_deployment
+from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.diagnosis.remedies import missing_grants, outdated_role
 from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy, look_up_runtime_remedy
 from etcd_resize_cli.diagnosis.situation import Situation
+from etcd_resize_cli.diagnosis.template_replacement import find_replacement_obstacle
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
 
@@ -78,7 +81,7 @@ def observe_stack(
         return []
 
     if not stack.status.has_failed:
-        return observe(), []
+        return add_deployment_obstacle(account, stack, observe()), []
     with ThreadPoolExecutor() as pool:
         failures_future = pool.submit(fetch_failures)
         situation, last_failures = observe(failures_future.result), failures_future.result()
@@ -97,7 +100,16 @@ def observe_stack(
         was_denied=any(cause.kind == "denied" for cause in causes.values()),
         is_cluster_deleted=is_partly_deleted and bool(list_leftovers_of_deleted_cluster(account, stack)),
     )
-    return situation, last_failures
+    return add_deployment_obstacle(account, stack, situation), last_failures
+
+
+def add_deployment_obstacle(account: Account, stack: Stack, situation: Situation) -> Situation:
+    """Return the situation with the reason why ``etcd-resize deploy`` would refuse, if a finding advises it."""
+    actions = (action for finding in diagnose_problems(situation) for action in finding.actions)
+    if any(map(is_deployment, actions)):
+        with denials.skip_on_error("check for resources of your own"):
+            return replace(situation, deployment_obstacle=find_replacement_obstacle(account, stack))
+    return situation
 
 
 def observe_cluster(

@@ -26,11 +26,7 @@ def find_obstacle(action: Action, situation: Situation) -> str:
 
 
 def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
-    if situation.is_changing and not isinstance(action, Restart):
-        yield "CloudFormation is changing the stack"
-    # Without a cluster, a deployment creates the stack instead of updating it.
-    if _needs_update(action) and situation.status.has_cluster and not situation.status.allows(Allows.UPDATE):
-        yield "the stack accepts no update"
+    yield from _find_stack_obstacles(action, situation)
     if not situation.report.state:
         return
     yield from _find_interrupted_work(action, situation)
@@ -50,6 +46,17 @@ def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
             yield from [KEY_OBSTACLE] if situation.report.select_problems("key") else []
 
 
+def _find_stack_obstacles(action: Action, situation: Situation) -> Iterator[str]:
+    """Yield what in the stack's status or template stops the action, whatever the state of the cluster."""
+    if situation.is_changing and not isinstance(action, Restart):
+        yield "CloudFormation is changing the stack"
+    # Without a cluster, a deployment creates the stack instead of updating it.
+    if _needs_update(action) and situation.status.has_cluster and not situation.status.allows(Allows.UPDATE):
+        yield "the stack accepts no update"
+    if is_deployment(action) and situation.deployment_obstacle:
+        yield situation.deployment_obstacle
+
+
 def _find_interrupted_work(action: Action, situation: Situation) -> Iterator[str]:
     """Yield the slow work that the action would disturb. Such an action may be accepted, but is never advised."""
     if situation.report.recovery_running:
@@ -58,6 +65,11 @@ def _find_interrupted_work(action: Action, situation: Situation) -> Iterator[str
         starting = {member.name for member in situation.pending_start.members}
         if not action.members or starting.intersection(action.members):
             yield STARTING_OBSTACLE
+
+
+def is_deployment(action: Action) -> bool:
+    """Return whether the action puts this command's template on the stack."""
+    return isinstance(action, Subcommand) and action.words[:1] == ("deploy",)
 
 
 def _needs_update(action: Action) -> bool:

@@ -18,10 +18,11 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import iter_stack_events
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.model.membership import strip_member_ids
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, parse_first_step_from_log_line
 from etcd_resize_cli.cloud.cloudformation.events import StackEvent, is_operation_start
-from etcd_resize_cli.cloud.cloudformation.stacks import CLUSTER_RESOURCE_TYPE, Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.function_logs import (
     LOG_PREFIX_PATTERN,
     StepReader,

@@ -103,6 +103,8 @@ class Situation:
     """The IDs of the members that have served in any health report of this observation, which repeats a slow one."""
     alarm_topic: AlarmTopic = field(default_factory=AlarmTopic)
     """The SNS topic that the alarms notify."""
+    deployment_obstacle: str = ""
+    """Why ``etcd-resize deploy`` would refuse the stack. It is looked up only if a finding advises that command."""
 
     def __post_init__(self) -> None:
         # Accept the status as a string, and the parameters as a plain mapping, too.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize_cli.adoption.procedure import Adoption
-from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack, require_updatable
+from etcd_resize_cli.cloud.cloudformation.stacks import get_project_stack, require_updatable
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment.change_sets import StackChanger
@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Finish the migration of an existing cluster into the stack, after confirmation."""
-    stack = require_updatable(get_cluster_stack(account, name))
+    stack = require_updatable(get_project_stack(account, name))
     if not stack.parameters.existing_endpoints:
         print(f"{name} already owns its cluster, so there is nothing to adopt.")
         return 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize_cli.access import client_certificates
-from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_project_stack
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.subcommands.options import add_credential_store_options
 from etcd_resize_cli.subcommands.parsers import add_action_argument_and_get_parser_factory
@@ -39,7 +39,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Add, list, renew or revoke the certificates of applications."""
-    stack = get_cluster_stack(account, name)
+    stack = get_project_stack(account, name)
     application = client_certificates.Application(account, stack, getattr(arguments, "client", ""))
     match arguments.action:
         case "list":

@@ -6,7 +6,7 @@ import argparse
 import sys
 
 from etcd_resize.model.maintenance.maintenance_operations import CompactAndDefragment, DefragmentAll
-from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_project_stack
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
@@ -34,7 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Defragment the members one at a time, with the leader last. Warn first if their etcd version is risky."""
-    stack, warning = get_cluster_stack(account, name), ""
+    stack, warning = get_project_stack(account, name), ""
     # The defragmentation does not need a health report.
     with denials.skip_on_error("check the members' version of etcd", CommandError):
         warning = summary.describe_defragmentation_risk(fetch_health_report(account, stack))

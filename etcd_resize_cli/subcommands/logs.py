@@ -6,7 +6,7 @@ import argparse
 import re
 from difflib import get_close_matches
 
-from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack, get_project_stack
 from etcd_resize_cli.cloud.functions import function_logs
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.output import member_logs
@@ -53,10 +53,13 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     is_member = "-" in source  # No function has a hyphen in its short name.
     if arguments.saved and not is_member:
         raise CommandError("--saved needs the name of a member, like etcd-resize logs etcd-2 --saved")
-    stack = get_cluster_stack(account, name)
+
     if arguments.saved:
-        member_logs.print_saved_logs(account, stack, source)
-    elif is_member:
+        member_logs.print_saved_logs(account, get_cluster_stack(account, name), source)
+        return 0
+
+    stack = get_project_stack(account, name)
+    if is_member:
         member_logs.print_member_log(account, stack, source, arguments.hours)
     else:
         for line in function_logs.read_log_lines(account, stack, source, arguments.hours):

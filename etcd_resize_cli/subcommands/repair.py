@@ -8,11 +8,12 @@ import dataclasses
 from etcd_resize.model.aws.stack_status import Allows
 from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize_cli.cloud.cloudformation.stacks import (
-    get_cluster_stack,
+    get_project_stack,
     require_allowed,
 )
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
+from etcd_resize_cli.diagnosis.observation import add_deployment_obstacle
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.errors import CommandError
@@ -39,7 +40,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
     Each stage prints what it will do, and asks for confirmation before it changes anything.
     """
-    stack = require_allowed(get_cluster_stack(account, name), Allows.REPAIR)
+    stack = require_allowed(get_project_stack(account, name), Allows.REPAIR)
     operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
     workflow = RepairWorkflow(
         operations,
@@ -63,8 +64,10 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         outcome = RepairOutcome(operations.observe_cluster(), has_acted=False)
     if outcome.situation is None:
         return 1
+
+    situation = add_deployment_obstacle(account, operations.stack, outcome.situation)
     verdict = judge_cluster(
-        dataclasses.replace(outcome.situation, options=read_global_options(arguments).format_target())
+        dataclasses.replace(situation, options=read_global_options(arguments).format_target())
     )
     if outcome.is_complete and verdict.is_healthy and not outcome.has_acted:
         print(f"{name}: there is nothing to repair.")

@@ -6,6 +6,7 @@ import argparse
 
 from etcd_resize.planning.health.assessment import Role, assess_cluster
 from etcd_resize.planning.rules import find_members_that_block_joins
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, describe_own_template
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
 from etcd_resize_cli.cloud.session import denials
@@ -35,6 +36,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Change the number of members, and leave all other parameters unchanged."""
     stack = require_updatable(get_cluster_stack(account, name))
+    if stack.kind == StackKind.OWN_TEMPLATE and not stack.parameters.has_size:
+        raise CommandError(describe_own_template(name, "no parameter ClusterSize"))
+
     current_size = stack.parameters.size
     if arguments.size > current_size:
         _require_healthy_voters(account, stack)

@@ -6,7 +6,7 @@ import argparse
 
 from etcd_resize.instance.userdata import MAX_USER_DATA_BYTES
 from etcd_resize_cli.cloud.cloudformation.stacks import (
-    get_cluster_stack,
+    get_project_stack,
 )
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
@@ -30,6 +30,6 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Restart the instances of the named members, and wait until the members are healthy."""
     # EC2 would refuse a larger document only after the instance has stopped.
     document = read_small_file(arguments.user_data, MAX_USER_DATA_BYTES) if arguments.user_data else None
-    stack = get_cluster_stack(account, name)
+    stack = get_project_stack(account, name)
     restart_members(account, stack, arguments.members, document, create_console())
     return 0

@@ -5,14 +5,16 @@ from __future__ import annotations
 import argparse
 import os
 
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize.planning.recovery.prefix_restore import check_prefix
 from etcd_resize_cli.cloud.cloudformation.stacks import (
+    Stack,
     find_stack,
-    get_cluster_stack,
     require_operable,
+    require_project_stack,
 )
 from etcd_resize_cli.cloud.s3.snapshots import check_snapshot_format, try_list_last_snapshots
 from etcd_resize_cli.cloud.session.account import Account
@@ -93,14 +95,16 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             needs_confirmation=not arguments.yes,
         )
         return 0
-    if (stack := find_stack(account, name)) and stack.was_created:
+
+    stack = _find_project_stack(account, name)
+    if stack and stack.was_created:
         snapshot_copies.require_single_snapshot_uri(arguments.snapshot, name)
         if arguments.words:
             raise CommandError(
                 f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
                 f" or name a new stack, like --stack {name}-2"
             )
-        stack = require_operable(get_cluster_stack(account, name))
+        stack = require_operable(stack)
         warn_about_ignored_stack_options(arguments, "a restore keeps the settings of an existing stack")
         operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
         # The functions of release 0.8 would advise the newest snapshot, which may be that of an empty old host.
@@ -155,6 +159,14 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     for line in client_steps:
         changer.echo(line)
     return 0
+
+
+def _find_project_stack(account: Account, name: str) -> Stack | None:
+    """Return the stack, or None if it has no template yet. Raise CommandError if it has one of the user."""
+    stack = find_stack(account, name)
+    if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
+        return None
+    return require_project_stack(account, stack)
 
 
 def _replace_lost_members(recovery: Recovery, lost_members: LostMembers) -> None:

@@ -6,7 +6,7 @@ import argparse
 import sys
 
 from etcd_resize.model.maintenance.maintenance_operations import CheckSnapshot, CreateSnapshot
-from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack, get_project_stack
 from etcd_resize_cli.cloud.functions.invocations import (
     fetch_health_report,
     fetch_report_or_empty,
@@ -27,14 +27,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Take a snapshot and print its URI, or list the existing snapshots."""
-    stack = get_cluster_stack(account, name)
     if arguments.list:
+        stack = get_cluster_stack(account, name)
         existing = snapshots.list_snapshots(account, stack)
         for uri, details in existing.items():
             print(f"{details}  {uri}")
         if not existing:  # Scripts read the list from standard output.
-            print(f"{name} has no snapshots. To take one, run etcd-resize snapshot", file=sys.stderr)
+            advice = "" if stack.kind.is_foreign else " To take one, run etcd-resize snapshot"
+            print(f"{name} has no snapshots.{advice}", file=sys.stderr)
         return 0
+
+    stack = get_project_stack(account, name)
     report = fetch_report_or_empty(lambda: fetch_health_report(account, stack))
     if warning := v2_keys.describe_snapshot_gap(report):
         print(f"Warning: {warning}", file=sys.stderr)

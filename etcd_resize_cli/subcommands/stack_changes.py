@@ -41,6 +41,10 @@ def upload_and_deploy(
     requested = {**(configured or {}), **parameters.parse_assignments(assignments, declared)}
     parameters.check_allowed_values(requested, release_template.get_allowed_values())
     release_template.check_characters(requested)
+    release_template.check_numbers(requested)
+
+    # Choosing the role can already update the stack.
+    changer.check_template_is_replaceable()
     if not changer.dry_run:  # The preview names the releases itself.
         announce_release_change(changer.account, changer.name)
     changer, requested = service_roles.choose_service_role_and_prepare_stack(changer, requested)

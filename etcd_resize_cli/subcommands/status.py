@@ -16,12 +16,15 @@ from etcd_resize.model.health.report import HEALTHY
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud.cloudformation import stacks
-from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
+from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import (
+    ForeignStackError,
     Stack,
     get_cluster_stack,
+    get_project_stack,
 )
-from etcd_resize_cli.cloud.session import config_folder, outages
+from etcd_resize_cli.cloud.session import config_folder, denials, outages
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.drift import print_samconfig_note
@@ -84,9 +87,29 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         print(json.dumps(dict(split_words(changed)[0])) if arguments.json else "\n".join(changed))
         return 0
     if arguments.by_prefix:
-        prefixes.print_prefix_usage(account, get_cluster_stack(account, name), as_json=arguments.json)
+        prefixes.print_prefix_usage(account, get_project_stack(account, name), as_json=arguments.json)
         return 0
-    stack, verdict, failures = _observe_until_healthy(account, name, arguments)
+
+    try:
+        stack, verdict, failures = _observe_until_healthy(account, name, arguments)
+    except ForeignStackError as refusal:
+        if arguments.json or refusal.stack.kind != StackKind.OWN_TEMPLATE:
+            raise
+        _print_status_of_own_template(account, refusal.stack)
+        return 1
+
+    return _print_report(account, name, arguments, stack, verdict, failures)
+
+
+def _print_report(
+    account: Account,
+    name: str,
+    arguments: argparse.Namespace,
+    stack: Stack,
+    verdict: ClusterVerdict,
+    failures: list[StackFailure],
+) -> int:
+    """Print the result of an observation as text or as JSON, and return the exit status."""
     print_samconfig_note(stack, read_global_options(arguments), account.region)
     situation, step = verdict.situation, fetch_current_step(account, stack)
     if arguments.json:
@@ -126,6 +149,21 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     return 0 if _has_settled(verdict, arguments) else 1
 
 
+def _print_status_of_own_template(account: Account, stack: Stack) -> None:
+    """Print what CloudFormation knows about a stack that has no health function."""
+    print(f"{stack.name} has no health report.")
+    if change := summary.describe_running_or_failed_stack_operation(stack.status):
+        print(change)
+
+    if stack.status.has_failed:
+        with denials.skip_on_error("read the stack's events"):
+            failures = find_last_failures(account.client("cloudformation"), stack.id)
+            print(failure_report.explain_failures(account, failures, stack.status, kind=stack.kind))
+
+    note = stacks.describe_foreign_stack(stack)
+    print(f"\nNote that {note}", *format_reading_hints(note), sep="\n")
+
+
 def _has_settled(verdict: ClusterVerdict, arguments: argparse.Namespace) -> bool:
     """Return whether the cluster is healthy. With ``--wait``, an update of the stack must have ended, too."""
     return verdict.is_healthy and not (arguments.wait and verdict.situation.is_changing)
@@ -134,14 +172,17 @@ def _has_settled(verdict: ClusterVerdict, arguments: argparse.Namespace) -> bool
 def _observe_once(
     account: Account, name: str, *, for_scripts: bool
 ) -> tuple[Stack, Situation, list[StackFailure]]:
-    """Describe the stack and observe its cluster. Raise CommandError if the stack is not a cluster."""
+    """Describe the stack and observe its cluster. Raise CommandError if it is not one of the project."""
     stack = stacks.get_stack(account, name)
     with ThreadPoolExecutor() as pool:
-        type_check = pool.submit(stacks.require_cluster_stack, account, stack)
+        kind_check = pool.submit(stacks.require_project_stack, account, stack)
         try:
             return stack, *observation.observe_stack(account, stack, for_scripts=for_scripts)
         finally:
-            type_check.result()  # If the stack is not a cluster, that explains any other error.
+            # Another template explains any other error, and each step that was skipped.
+            if isinstance(kind_check.exception(), ForeignStackError):
+                denials.reset()
+            kind_check.result()
 
 
 def _observe_until_healthy(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize_cli.access import etcd_users
-from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import get_project_stack
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.subcommands.options import add_credential_store_options, add_yes_option
 from etcd_resize_cli.subcommands.parsers import add_action_argument_and_get_parser_factory
@@ -38,7 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Add, list or remove etcd users, or enable or disable authentication."""
-    stack = get_cluster_stack(account, name)
+    stack = get_project_stack(account, name)
     match arguments.action:
         case "add":
             user = etcd_users.NewUser(

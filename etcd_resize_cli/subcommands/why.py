@@ -9,8 +9,16 @@ from etcd_resize_cli.cloud.cloudformation.stack_failures import (
     find_last_failures,
     has_operation_after_failures,
 )
-from etcd_resize_cli.cloud.cloudformation.stacks import describe_missing_stack, find_stack
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
+from etcd_resize_cli.cloud.cloudformation.stacks import (
+    Stack,
+    describe_foreign_stack,
+    describe_missing_stack,
+    find_stack,
+    identify_stack,
+)
 from etcd_resize_cli.cloud.cloudformation.ways_out import describe_disabled_rollback
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.diagnosis.checks.stack_status import FINDINGS_BY_WAY_OUT
@@ -25,20 +33,23 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Print the error messages of the stack's last failed operation, and what to do about them."""
     if (stack := find_stack(account, name)) is None:
         raise CommandError(describe_missing_stack(account, name))
+    with denials.skip_on_error("check whose template the stack has"):
+        stack = identify_stack(account, stack)
+
     client = account.client("cloudformation")
     failures = find_last_failures(client, name)
     if stack.status.phase == Phase.SUCCEEDED and has_operation_after_failures(client, name, failures):
         print("A later change has succeeded, so this failure is resolved:")
-    report = failure_report.explain_failures(account, failures, stack.status) or "Nothing has failed."
+    report = (
+        failure_report.explain_failures(account, failures, stack.status, kind=stack.kind)
+        or "Nothing has failed."
+    )
     if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
         report += f"\n{diagnosis}"
-    # The reasons of earlier releases advise commands that need the functions.
-    if stack.status.way_out == WayOut.FINISH_DELETION and not list_leftovers_of_deleted_cluster(
-        account, stack
-    ):
-        report += f"\nNow {FINDINGS_BY_WAY_OUT[stack.status.way_out]}"
-    elif stack.status.way_out == WayOut.ROLL_BACK:
-        report += f"\nNote that {describe_disabled_rollback(stack.root_name, is_express=stack.is_express)}"
+    if way_out := _describe_way_out(account, stack):
+        report += f"\n{way_out}"
+    if failures and stack.kind in {StackKind.PARENT, StackKind.OWN_TEMPLATE}:
+        report += f"\n\nNote that {describe_foreign_stack(stack)}"
     print(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
         print(boundary_notice)
@@ -49,3 +60,16 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if advice := fetch_advice(account, name, read_global_options(arguments).format_target(), printed=report):
         print(f"\n{advice}")
     return 0
+
+
+def _describe_way_out(account: Account, stack: Stack) -> str:
+    """Return the way out of the stack's status if the reasons of the failure do not name it, or an empty string."""
+    way_out = stack.status.way_out
+    if way_out == WayOut.ROLL_BACK:
+        return f"Note that {describe_disabled_rollback(stack.root_name, is_express=stack.is_express)}"
+
+    # The reasons of earlier releases advise commands that need the functions.
+    is_unfinished_deletion = way_out == WayOut.FINISH_DELETION and not stack.kind.is_foreign
+    if is_unfinished_deletion and not list_leftovers_of_deleted_cluster(account, stack):
+        return f"Now {FINDINGS_BY_WAY_OUT[WayOut.FINISH_DELETION]}"
+    return ""

@@ -129,12 +129,13 @@ def _respond(stack_status: str, operation: str, request: Mapping[str, Any]) -> A
         "LaunchTime": datetime.fromtimestamp(0, UTC),
         "Tags": format_tags(tags),
     }
+    resources = {"Cluster": {"Type": "Custom::EtcdCluster"}, "Provider": {"Type": "AWS::Lambda::Function"}}
     responses = {
         "DescribeStacks": {"Stacks": [stack]},
         "DescribeStackEvents": {"StackEvents": [event]},
         "DescribeInstances": {"Reservations": [{"Instances": [instance]}]},
         "FilterLogEvents": {"events": []},
-        "GetTemplate": {"TemplateBody": {"Resources": {"Cluster": {"Type": "Custom::EtcdCluster"}}}},
+        "GetTemplate": {"TemplateBody": {"Resources": resources}},
         "GetTemplateSummary": {"ResourceTypes": ["Custom::EtcdCluster"]},
     }
     if operation not in responses:

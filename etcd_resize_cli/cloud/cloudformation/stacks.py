@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 from itertools import takewhile
@@ -14,10 +14,23 @@ import yaml
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import paginate, parse_stack_parameters
-from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create, iter_stack_events
+from etcd_resize.aws.queries import (
+    iter_deleted_stacks_that_failed_to_create,
+    iter_stack_events,
+    list_stack_resources,
+)
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS, parse_stack_name
 from etcd_resize.model.aws.stack_status import Allows, StackStatus, WayOut
 from etcd_resize_cli.cloud.cloudformation import events
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import (
+    FUNCTION_TYPES,
+    StackKind,
+    classify_template,
+    describe_own_template,
+    describe_parent,
+    list_resource_definitions,
+)
 from etcd_resize_cli.cloud.cloudformation.stack_outputs import DerivedOutputs
 from etcd_resize_cli.cloud.cloudformation.ways_out import REFUSALS, describe_disabled_rollback
 from etcd_resize_cli.cloud.session import denials
@@ -26,8 +39,6 @@ from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.templates import TemplateLoader
 
-CLUSTER_RESOURCE_TYPE = "Custom::EtcdCluster"
-"""The resource type that identifies a stack as an etcd cluster."""
 STACK_OPTION_NAMES = ("RoleARN", "Tags", "NotificationARNs")
 """The settings of a stack other than its parameters. An update preserves them."""
 DESCRIPTION_RETRY_SECONDS = 1.0
@@ -60,6 +71,12 @@ class Stack:
     """The ID of the top-level stack if this one is nested, or else an empty string."""
     is_express: bool = False
     """Whether the last deployment has used CloudFormation's express mode."""
+    parent_id: str = ""
+    """The ID of the stack that directly nests this one, or else an empty string."""
+    kind: StackKind = StackKind.UNKNOWN
+    """Whose template the stack has. Only ``identify_stack`` sets this."""
+    nested_clusters: tuple[str, ...] = ()
+    """The names of the clusters' stacks in a stack of the kind ``PARENT``."""
 
     def __post_init__(self) -> None:
         # Accept the status as a string, and the parameters as a plain mapping, too.
@@ -92,6 +109,11 @@ class Stack:
         return parse_stack_name(self.root_id) or self.name
 
     @property
+    def parent_name(self) -> str:
+        """Return the name of the stack that nests this one, or an empty string for a top-level stack."""
+        return parse_stack_name(self.parent_id or self.root_id)
+
+    @property
     def cluster_name(self) -> str:
         """Return the name of the cluster, which is the prefix of its members' names."""
         return self.parameters.cluster_name
@@ -111,6 +133,8 @@ class Stack:
         Use this only for outputs that all releases since 0.3 have.
         """
         if name not in self.outputs or not self.was_created:
+            if self.kind == StackKind.OWN_TEMPLATE:
+                raise CommandError(describe_own_template(self.name, f"shows no output {name}"))
             if self.lacks_outputs:
                 raise CommandError(
                     f"CloudFormation shows no outputs for the stack {self.name} in {self.status}, and its output"
@@ -122,6 +146,28 @@ class Stack:
                 " release, run etcd-resize deploy first"
             )
         return self.outputs[name]
+
+
+class ForeignStackError(CommandError):
+    """The refusal of a stack that does not have the project's template. It says what to do instead."""
+
+    def __init__(self, stack: Stack) -> None:
+        super().__init__(describe_foreign_stack(stack))
+        self.stack = stack
+
+
+def describe_foreign_stack(stack: Stack) -> str:
+    """Return what a stack without the project's template is, and how to work with it."""
+    if stack.kind == StackKind.OWN_TEMPLATE:
+        return describe_own_template(stack.name)
+    if stack.kind == StackKind.PARENT:
+        return describe_parent(stack.name, list(stack.nested_clusters))
+
+    place = f", but a part of {stack.parent_name}" if stack.root_id else ""
+    return (
+        f"the stack {stack.name} is not an etcd cluster of this project{place}: choose another --stack. To see the"
+        " clusters, run etcd-resize list"
+    )
 
 
 def find_stack(account: Account, name: str) -> Stack | None:
@@ -223,13 +269,18 @@ def _parse_stack_description(account: Account, description: Mapping[str, Any]) -
         },
         root_id=description.get("RootId", ""),
         is_express=description.get("DeploymentConfig", {}).get("Mode") == "EXPRESS",
+        parent_id=description.get("ParentId", ""),
     )
 
 
 def get_cluster_stack(account: Account, name: str) -> Stack:
-    """Return the stack of a cluster. Raise CommandError if it does not exist or is not a cluster."""
-    require_cluster_stack(account, stack := get_stack(account, name))
-    return stack
+    """Return the stack of a cluster, in any template. Raise CommandError if it does not exist or is not a cluster."""
+    return require_cluster_stack(account, get_stack(account, name))
+
+
+def get_project_stack(account: Account, name: str) -> Stack:
+    """Return a stack for a command that needs the project's functions. Raise CommandError if there is no such stack."""
+    return require_project_stack(account, get_stack(account, name))
 
 
 def get_stack(account: Account, name: str) -> Stack:
@@ -282,6 +333,9 @@ def require_allowed(stack: Stack, change: Allows) -> Stack:
     """Return the stack if its status allows the change. Otherwise, raise a CommandError that names the way out."""
     if (way_out := stack.status.way_out) is None or stack.status.allows(change):
         return stack
+    if stack.kind == StackKind.OWN_TEMPLATE:
+        raise CommandError(describe_own_template(stack.name, f"accepts no update in {stack.status}"))
+
     message = REFUSALS[way_out].format(
         name=stack.name,
         status=stack.status,
@@ -290,15 +344,62 @@ def require_allowed(stack: Stack, change: Allows) -> Stack:
     raise UpdateError(message) if way_out == WayOut.CONTINUE_ROLLBACK else CommandError(message)
 
 
-def require_cluster_stack(account: Account, stack: Stack) -> None:
-    """Raise CommandError if the stack is not an etcd cluster, because an update would delete all its resources.
+def require_cluster_stack(account: Account, stack: Stack) -> Stack:
+    """Return the stack with its kind if it declares a cluster, in any template. Raise CommandError otherwise."""
+    stack = identify_stack(account, stack)
+    if stack.kind in {StackKind.PARENT, StackKind.UNRELATED}:
+        raise ForeignStackError(stack)
+    return stack
 
-    The check reads the template, so it also works while the stack is being created and after a failed creation.
+
+def require_project_stack(account: Account, stack: Stack) -> Stack:
+    """Return the stack with its kind. Raise CommandError if it is known not to have the project's template."""
+    stack = identify_stack(account, stack)
+    if stack.kind.is_foreign:
+        raise ForeignStackError(stack)
+    return stack
+
+
+def identify_stack(account: Account, stack: Stack) -> Stack:
+    """Return the stack with its kind, and with the clusters that it nests.
+
+    The kind follows from the template, so it is also known after a failed creation or deletion. If only the
+    template's summary can be read, the kind may stay ``UNKNOWN``, and the command prints a warning.
     """
-    if CLUSTER_RESOURCE_TYPE not in _list_resource_types(account, stack):
-        raise CommandError(
-            f"the stack {stack.name} is not an etcd cluster of this project: choose another --stack"
+    types = _list_resource_types(account, stack)
+    if CLUSTER_RESOURCE_TYPE not in types:
+        nested = _list_nested_clusters(account, stack) if events.STACK_RESOURCE_TYPE in types else ()
+        return replace(
+            stack, kind=StackKind.PARENT if nested else StackKind.UNRELATED, nested_clusters=nested
         )
+
+    # Every release has functions, and the parameter ClusterSize.
+    may_be_project = stack.parameters.has_size and not FUNCTION_TYPES.isdisjoint(types)
+    kind = StackKind.UNKNOWN if may_be_project else StackKind.OWN_TEMPLATE
+    with denials.skip_on_error("check whose template the stack has", yaml.YAMLError):
+        kind = classify_template(fetch_processed_template(account, stack.id))
+
+    if kind == StackKind.PROJECT and stack.root_id:
+        kind = StackKind.NESTED
+    return replace(stack, kind=kind)
+
+
+def _list_nested_clusters(account: Account, parent: Stack) -> tuple[str, ...]:
+    """Return the names of the clusters' stacks that a stack nests at any depth, as far as they can be read."""
+    names: list[str] = []
+
+    with denials.skip_on_error("look for a nested cluster"):
+        for resource in list_stack_resources(account.client("cloudformation"), parent.id):
+            nested_id = resource.get("PhysicalResourceId")
+            if resource["ResourceType"] != events.STACK_RESOURCE_TYPE or not nested_id:
+                continue
+
+            if nested := describe_stack(account, nested_id):
+                nested = identify_stack(account, nested)
+                is_cluster = nested.kind not in {StackKind.PARENT, StackKind.UNRELATED}
+                names += [nested.name] if is_cluster else nested.nested_clusters
+
+    return tuple(names)
 
 
 def _list_resource_types(account: Account, stack: Stack) -> list[str]:
@@ -310,12 +411,16 @@ def _list_resource_types(account: Account, stack: Stack) -> list[str]:
     summary = account.client("cloudformation").get_template_summary(StackName=stack.id)
     if types := summary.get("ResourceTypes"):
         return list(types)
-    resources = fetch_processed_template(account, stack.id).get("Resources", {}).values()
-    return [resource.get("Type", "") for resource in resources if isinstance(resource, Mapping)]
+    resources = list_resource_definitions(fetch_processed_template(account, stack.id))
+    return [resource.get("Type", "") for resource in resources.values()]
 
 
 def fetch_processed_template(account: Account, stack: str) -> dict[str, Any]:
     """Return the template after its transforms, which contains every resource that CloudFormation lists."""
     response = account.client("cloudformation").get_template(StackName=stack, TemplateStage="Processed")
-    body = response["TemplateBody"]  # boto3 has parsed it if it is JSON
+    return parse_template_body(response["TemplateBody"])
+
+
+def parse_template_body(body: str | Mapping[str, Any]) -> dict[str, Any]:
+    """Parse a template from GetTemplate. boto3 has already parsed one in JSON."""
     return dict(yaml.load(body, TemplateLoader) if isinstance(body, str) else body)  # noqa: S506 - a SafeLoader

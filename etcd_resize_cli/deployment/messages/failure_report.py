@@ -16,6 +16,7 @@ from etcd_resize_cli.cloud.cloudformation.stack_failures import (
     find_last_failures,
     iter_operation_start_times_and_failures,
 )
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.function_logs import fetch_log_events
 from etcd_resize_cli.cloud.iam.roles import BOUNDARY_PARAMETER, parse_role_prefix
@@ -26,10 +27,14 @@ from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE
 from etcd_resize_cli.diagnosis.remedies.missing_grants import MissingGrants, find_missing_grants
 
 
-def explain_last_failure(account: Account, stack: str, status: str = "") -> str:
+def explain_last_failure(
+    account: Account, stack: str, status: str = "", kind: StackKind = StackKind.UNKNOWN
+) -> str:
     """Return a text that explains the most recent failure of a stack operation, and what to do in this ``status``."""
     failures = find_last_failures(account.client("cloudformation"), stack)
-    explanation = explain_failures(account, failures, status) or f"nothing has failed in the stack {stack}"
+    explanation = (
+        explain_failures(account, failures, status, kind=kind) or f"nothing has failed in the stack {stack}"
+    )
     return "\n".join(filter(None, (explanation, suggest_deleting_leftover_bucket(account, stack))))
 
 
@@ -96,15 +101,21 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
     return ""
 
 
-def explain_failures(account: Account, failures: list[StackFailure], status: str = "") -> str:
+def explain_failures(
+    account: Account, failures: list[StackFailure], status: str = "", *, kind: StackKind = StackKind.UNKNOWN
+) -> str:
     """Format the failures with their remedies. After a denial, these depend on the revision of the service role."""
-    return format_failures(failures, status, find_missing_grants(account, failures))
+    return format_failures(failures, status, find_missing_grants(account, failures), kind=kind)
 
 
 def format_failures(
-    failures: list[StackFailure], status: str = "", missing: MissingGrants | None = None
+    failures: list[StackFailure],
+    status: str = "",
+    missing: MissingGrants | None = None,
+    *,
+    kind: StackKind = StackKind.UNKNOWN,
 ) -> str:
-    """Format each failure with its time, stack and resource, and add a remedy that works in the stack's ``status``."""
+    """Format each failure with its time, stack and resource. Add a remedy that suits the ``status`` and ``kind``."""
     is_partly_deleted = StackStatus(status).way_out in {WayOut.FINISH_DELETION, WayOut.DELETE_AND_RECREATE}
     table = [advice for advice in AWS_ERROR_ADVICE if not (advice.needs_intact_stack and is_partly_deleted)]
     lines = []
@@ -118,6 +129,8 @@ def format_failures(
             entries = [
                 replace(advice, remedy=missing.remedy) for advice in table if advice.suspects_outdated_role
             ]
-        if hint := look_up_remedy(failure.message, entries).remedy:
+        if kind.is_foreign:
+            entries = [advice.adapt_to_foreign_template() for advice in entries]
+        if hint := look_up_remedy(failure.message, entries).remedy.strip():
             lines.append(f"What to do: {hint}")
     return "\n".join(lines)

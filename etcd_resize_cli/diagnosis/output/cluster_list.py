@@ -15,7 +15,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
+from yaml import YAMLError
 
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.health.report import (
@@ -24,6 +26,11 @@ from etcd_resize.model.health.report import (
 )
 from etcd_resize_cli import formatting
 from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import (
+    StackKind,
+    classify_template,
+    describe_own_template,
+)
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis import findings, observation
@@ -225,12 +232,18 @@ def _fetch_cluster_row(
         body = account.client("cloudformation").get_template(StackName=stack.id)["TemplateBody"]
         # boto3 parses JSON templates.
         template = body if isinstance(body, str) else json.dumps(body)
-        if stacks.CLUSTER_RESOURCE_TYPE not in template:
+        if CLUSTER_RESOURCE_TYPE not in template:
             return None
         release = match[1] if (match := RELEASE_VERSION_PATTERN.search(template)) else ""
-        situation, _ = observation.observe_stack(account, stack, brief=True)
-        verdict = judge_cluster(replace(situation, options=options))
-    except (BotoCoreError, ClientError, CommandError) as error:
+
+        if classify_template(stacks.parse_template_body(body)) == StackKind.PROJECT:
+            situation, _ = observation.observe_stack(account, stack, brief=True)
+            verdict = judge_cluster(replace(situation, options=options))
+        else:
+            verdict = ClusterVerdict(
+                situation, [findings.Finding("stack", describe_own_template(stack.name))]
+            )
+    except (BotoCoreError, ClientError, CommandError, YAMLError) as error:
         denials.dismiss(error)
         verdict = ClusterVerdict(situation, [findings.Finding("unknown", str(error))])
     health, diagnosis = situation.report, verdict.findings

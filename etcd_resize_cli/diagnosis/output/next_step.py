@@ -26,8 +26,7 @@ def fetch_advice(
     denials.warn_about_skipped_steps()
     try:
         with create_console().status("checking the cluster"):
-            stack = stacks.get_stack(account, name)
-            stacks.require_cluster_stack(account, stack)
+            stack = stacks.get_project_stack(account, name)
             situation, _ = observation.observe_stack(account, stack)
         verdict = judge_cluster(replace(situation, options=options))
         history = CommandHistory(config_folder.get_config_folder(account, name))

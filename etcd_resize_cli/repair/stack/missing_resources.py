@@ -22,9 +22,10 @@ from etcd_resize.aws import build_update_parameters
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template, find_stack, get_stack
 from etcd_resize_cli.cloud.iam.roles import get_role_prefix
-from etcd_resize_cli.cloud.resource_inventory import REPAIR_METADATA_KEY, StackResource
+from etcd_resize_cli.cloud.resource_inventory import StackResource
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher

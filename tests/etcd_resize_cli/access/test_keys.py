@@ -47,8 +47,8 @@ def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    for name in ("client", "connect", "user"):
-        monkeypatch.setattr(f"etcd_resize_cli.subcommands.{name}.get_cluster_stack", lambda *_: STACK)
+    for lookup in ("client.get_project_stack", "connect.get_cluster_stack", "user.get_project_stack"):
+        monkeypatch.setattr(f"etcd_resize_cli.subcommands.{lookup}", lambda *_: STACK)
     monkeypatch.setattr(command_history, "record_command_run", lambda *_: None)
     monkeypatch.setattr(
         connection,

@@ -14,11 +14,11 @@ from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.ec2 import instance_power
 from etcd_resize_cli.cloud.resource_inventory import (
     FUNCTION_TYPE,
-    REPAIR_METADATA_KEY,
     Inventory,
     StackResource,
 )

@@ -6,6 +6,7 @@ In that case, the command deletes what is left of the stack, and creates it agai
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Iterable
 from contextlib import nullcontext
 from datetime import UTC, datetime
@@ -443,7 +444,7 @@ def test_interrupted_upgrade_names_the_steps_that_have_not_started() -> None:
     [
         ("UPDATE_COMPLETE", "SemanticVersion: 0.9.0", "also updates etcd from release 0.9.0 to release "),
         ("UPDATE_COMPLETE", "SemanticVersion: 99.0.0", "has release 99.0.0, so it will refuse"),
-        ("UPDATE_COMPLETE", "Resources: {}", "from an unknown release"),
+        ("UPDATE_COMPLETE", "Version: none", "from an unknown release"),
         ("UPDATE_COMPLETE", None, ""),
         ("ROLLBACK_COMPLETE", "SemanticVersion: 0.9.0", ""),
     ],
@@ -457,7 +458,9 @@ def test_deploy_announces_another_release_before_its_first_change(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     add_stack(account, status)
-    body = template or release_files.read_template_text("template.yaml")
+    body = release_files.read_template_text("template.yaml")
+    if template:
+        body = re.sub(r"SemanticVersion: \S+", template, body)
     account.responses["get_template"] = {"TemplateBody": body}
     monkeypatch.setattr(
         service_roles, "choose_service_role_and_prepare_stack", Mock(side_effect=KeyboardInterrupt)

@@ -61,7 +61,8 @@ def run(file: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtu
     """Return a function that runs the command in a fake account, and returns its exit status and its output."""
     for name in ("AWS_REGION", "AWS_DEFAULT_REGION"):
         monkeypatch.setenv(name, "eu-west-1")
-    monkeypatch.setattr(sam_environment, "require_cluster_stack", lambda *_: None)
+    monkeypatch.setattr(sam_environment, "require_project_stack", lambda *_: None)
+    monkeypatch.setattr(sam_environment, "describe_added_resources", lambda *_: "")
     monkeypatch.setattr(networks, "choose_network_parameters", lambda *_: ({"VpcId": "vpc-1"}, []))
     monkeypatch.setattr(preflight, "collect_preflight_warnings", lambda *_: [])
     monkeypatch.setattr(uploads, "ensure_upload_bucket", lambda *arguments: f"{arguments[-1]}-uploads")

@@ -512,7 +512,7 @@ def test_status_command_changes_nothing(
     world.clock.now += 60
     stack = Stack("etcd", "", "UPDATE_COMPLETE", {}, {"ClientEndpoints": ""})
     monkeypatch.setattr(stacks, "get_stack", lambda *_: stack)
-    monkeypatch.setattr(stacks, "require_cluster_stack", lambda *_: None)
+    monkeypatch.setattr(stacks, "identify_stack", lambda *_: stack)
     monkeypatch.setattr(invocations, "invoke_function", lambda *call: health.handler(call[-1], context))
     monkeypatch.setattr(resource_inventory, "take_inventory", lambda *_: resource_inventory.Inventory())
     for name in ("list_firing_alarms", "list_disabled_schedules"):

@@ -102,6 +102,6 @@ def test_calls_for_all_clusters_run_concurrently(command: str, clusters: int, fi
         operation in {"describe_stacks", "describe_stack_events", "get_template"} or barrier.wait()
     )
     assert cloud.run_command(command) == 0
-    assert len(cloud.calls) == first + concurrent_calls + (command == "status"), (
-        "and the template, for its uploads"
+    assert len(cloud.calls) == first + concurrent_calls + 2 * (command == "status"), (
+        "and the template, for its kind and for its uploads"
     )

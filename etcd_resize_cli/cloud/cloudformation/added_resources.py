@@ -1,0 +1,147 @@
+"""Find the resources that a user has added to the project's templates, and that a deployment would remove."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws.queries import list_stack_resources
+from etcd_resize.model.formats.versions import parse_release_number
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import list_resource_definitions
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.session.account import Account
+
+NESTED_TEMPLATE_PATTERNS = {"member.yaml": re.compile(r"Member[1-7]"), "watch.yaml": re.compile(r"Watch")}
+"""The logical IDs of the project's nested stacks, by the name of their template."""
+RETIRED_RESOURCES: Mapping[str, Mapping[str, tuple[str, ...]]] = {
+    release_files.MAIN_TEMPLATE_NAME: {
+        "0.2.0": (
+            "CertificateAlarm",
+            "ClusterHealthEveryMinute",
+            "ClusterHealthEveryMinutePermission",
+            "Dashboard",
+            "EtcdAlarm",
+            "FailedResizeAlarm",
+            "FailedSteps",
+            "HealthErrorsAlarm",
+            "HealthRole",
+            "HealthSilentAlarm",
+            "MaintenanceErrorsAlarm",
+            "MaintenanceRole",
+            "MembersOffAlarm",
+            "NoLeaderAlarm",
+            "ProviderErrorsAlarm",
+            "QuotaAlarm",
+            "SnapshotAgeAlarm",
+            "SnapshotSchedule",
+            "SnapshotScheduleMayInvoke",
+            "UnhealthyMembersAlarm",
+        ),
+        "0.4.0": ("S3Endpoint",),
+    },
+    "member.yaml": {"0.2.0": ("Voter",)},
+}
+"""The logical IDs that only earlier releases have, by template and by the last release that has them.
+
+In a stack of a later release, a resource with such an ID belongs to the user.
+"""
+_HASH_PATTERN = "[0-9a-f]{10}"
+"""The suffix that SAM adds to the logical ID of a layer or a version."""
+
+
+def list_added_resources(account: Account, stack: Stack) -> list[str]:
+    """Return the names and types of the stack's resources that neither its release nor this command declares.
+
+    The project's nested stacks are included. A command that runs in a clone deploys the clone's templates, so the
+    resources that the user has added there are not listed. Raise the error of AWS if a lookup fails.
+    """
+    release = _read_release(fetch_processed_template(account, stack.id))
+    added = []
+
+    for resource in _list_existing_resources(account, stack.id):
+        logical_id = resource["LogicalResourceId"]
+        if not is_declared(logical_id, release_files.MAIN_TEMPLATE_NAME, release):
+            added.append(_format_resource(resource))
+        elif resource["ResourceType"] == STACK_RESOURCE_TYPE:
+            added += _list_added_nested_resources(account, resource, release)
+
+    return sorted(added)
+
+
+def _list_added_nested_resources(account: Account, nested: Mapping[str, Any], release: str) -> Iterator[str]:
+    """Yield the resources that the user has added to a nested stack of the project."""
+    logical_id = nested["LogicalResourceId"]
+    for template_name, pattern in NESTED_TEMPLATE_PATTERNS.items():
+        if not pattern.fullmatch(logical_id):
+            continue
+        for resource in _list_existing_resources(account, nested["PhysicalResourceId"]):
+            if not is_declared(resource["LogicalResourceId"], template_name, release):
+                yield f"{logical_id}.{_format_resource(resource)}"
+
+
+def _list_existing_resources(account: Account, stack_id: str) -> list[Mapping[str, Any]]:
+    """Return the resources that a stack has created. A stack that CloudFormation has forgotten has none."""
+    try:
+        resources = list_stack_resources(account.client("cloudformation"), stack_id)
+    except ClientError as error:
+        if "does not exist" in str(error):
+            return []
+        raise
+    return [resource for resource in resources if resource.get("PhysicalResourceId")]
+
+
+def _format_resource(resource: Mapping[str, Any]) -> str:
+    return f"{resource['LogicalResourceId']} ({resource['ResourceType']})"
+
+
+def _read_release(template: Mapping[str, Any]) -> str:
+    """Return the release in a template's metadata, or an empty string if the user has removed it."""
+    application = (template.get("Metadata") or {}).get("AWS::ServerlessRepo::Application", {})
+    return str(application.get("SemanticVersion", ""))
+
+
+def is_declared(logical_id: str, template_name: str, release: str) -> bool:
+    """Return whether this command's template has a resource, or whether that of the stack's ``release`` may have it."""
+    for last_release, retired_ids in RETIRED_RESOURCES.get(template_name, {}).items():
+        if logical_id in retired_ids and not _is_later_release(release, last_release):
+            return True
+
+    definitions = list_resource_definitions(release_files.load_template(template_name))
+    return any(
+        re.fullmatch(_build_id_pattern(name, definition), logical_id)
+        for name, definition in definitions.items()
+        if logical_id.startswith(name)
+    )
+
+
+def _is_later_release(release: str, other: str) -> bool:
+    """Return whether ``release`` is known to be later than the ``other`` one."""
+    try:
+        return parse_release_number(release) > parse_release_number(other)
+    except ValueError:
+        return False
+
+
+def _build_id_pattern(name: str, definition: Mapping[str, Any]) -> str:
+    """Return a pattern for the logical IDs that a resource has in a stack. SAM expands some into several resources."""
+    properties = definition.get("Properties", {})
+
+    match definition.get("Type", ""):
+        case "AWS::Serverless::LayerVersion":
+            suffixes = [_HASH_PATTERN]
+        case "AWS::Serverless::Function":
+            suffixes = ["EventInvokeConfig", f"Version{_HASH_PATTERN}", "Alias.+", "Url.*"]
+            suffixes += [f"{event}(Permission.*|Role)?" for event in properties.get("Events", {})]
+            if "Role" not in properties:
+                suffixes.append("Role")
+        case resource_type if resource_type.startswith("AWS::Serverless::"):
+            suffixes = [".*"]
+        case _:
+            suffixes = []
+
+    return f"{name}({'|'.join(suffixes)})?"

@@ -1,0 +1,53 @@
+"""Keep the project's template from replacing a template of the user, or from removing the user's resources."""
+
+from __future__ import annotations
+
+import sys
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize_cli.cloud.cloudformation.added_resources import list_added_resources
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, require_project_stack
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.diagnosis.template_replacement import find_replacement_obstacle
+from etcd_resize_cli.errors import CommandError
+
+
+def require_replaceable_template(account: Account, stack: Stack) -> None:
+    """Raise CommandError unless the stack is certain to lose nothing of the user's with this command's template."""
+    stack = require_project_stack(account, stack)
+    if stack.kind == StackKind.UNKNOWN:
+        raise CommandError(
+            f"nothing was changed, because the template of {stack.name} cannot be read, and may be one of your own."
+            " Run this command again when it can be read"
+        )
+
+    try:
+        obstacle = find_replacement_obstacle(account, stack)
+    except (BotoCoreError, ClientError) as error:
+        error.add_note(
+            f"Nothing was changed, because {stack.name} may have resources of your own that this would remove."
+        )
+        raise
+
+    if obstacle:
+        raise CommandError(f"nothing was changed, because {obstacle}")
+
+
+def warn_about_unreplaceable_template(account: Account, stack: Stack) -> None:
+    """Warn in a dry run that the deployment will be refused. The preview also serves those who deploy with sam."""
+    with denials.skip_on_error("check for resources of your own"):
+        if obstacle := find_replacement_obstacle(account, stack):
+            print(f"Warning: without --dry-run, this is refused, because {obstacle}", file=sys.stderr)
+
+
+def describe_added_resources(account: Account, stack: Stack) -> str:
+    """Return a sentence that names the user's resources in a stack, or an empty string if none is known."""
+    with denials.skip_on_error("check for resources of your own"):
+        if added := list_added_resources(account, stack):
+            return (
+                f"{stack.name} has resources that the project's templates do not declare: {', '.join(added)}"
+            )
+    return ""
