@@ -56,7 +56,7 @@ from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.interruptions import NOT_STARTED_NOTE, report_if_interrupted
-from etcd_resize_cli.prompt import announce_risks
+from etcd_resize_cli.prompt import announce_risks, check_after_countdown
 from etcd_resize_cli.stack_parameters import StackParameters
 
 STACK_CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
@@ -96,9 +96,18 @@ class StackChanger:
         """Print a progress message for the user."""
         self.console.print(text)
 
-    def announce(self, descriptions: Iterable[str]) -> None:
-        """Warn about risks, and give a user at a terminal time to cancel. Raise CommandError if they do."""
-        announce_risks(descriptions, wait=self.needs_confirmation and not self.dry_run)
+    def announce(
+        self, descriptions: Iterable[str], describe_again: Callable[[], Iterable[str]] = tuple
+    ) -> None:
+        """Warn about risks, and give a user at a terminal time to cancel.
+
+        Raise CommandError if they cancel, or if the stack has changed meanwhile. Risks that depend on the members'
+        condition also need ``describe_again``, which must then find no other risk.
+        """
+        shown = list(descriptions)
+        wait = self.needs_confirmation and not self.dry_run
+        with check_after_countdown(self.account, self.name, describe_again, shown, wait=wait):
+            announce_risks(shown, wait=wait)
 
     def check_template_is_replaceable(self) -> None:
         """Raise CommandError if a deployment would replace a template of the user, or remove the user's resources.

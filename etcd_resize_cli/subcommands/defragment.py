@@ -14,7 +14,7 @@ from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_yes_option
 from etcd_resize_cli.subcommands.output import print_function_response
@@ -42,8 +42,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         print(f"Warning: {warning}", file=sys.stderr)
     if arguments.compact:
         print(COMPACTION_NOTICE)
-        if not arguments.yes:
-            confirm_with_stack_name(name, "discard the history")
+        Prompt(account, stack, not arguments.yes, "discard the history").confirm_fixed_terms()
     request = CompactAndDefragment() if arguments.compact else DefragmentAll()
     with create_console().status("defragmenting the members, one at a time"):
         response = send_request(account, stack, request)

@@ -121,4 +121,7 @@ def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
         check_diverged_data_is_saved(report.divergences or ())
     except Refused as reason:
         raise UpdateError(str(reason)) from reason
-    changer.announce(risks.describe_data_risk(report))
+    changer.announce(
+        risks.describe_data_risk(report),
+        lambda: risks.describe_data_risk(fetch_health_report(changer.account, stack)),
+    )
