@@ -12,46 +12,21 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.membership import Health, Member
 from etcd_resize.model.recovery.snapshot_names import is_permanent
-from etcd_resize.model.recovery.snapshots import KeyspaceSummary
 from playground.client.account import DeploymentResult
 from tests.support.account.damaged_cluster import DamagedCluster
-from tests.support.fakes.recovery.recovery_stacks import add_readable_snapshot
-from tests.support.fakes.recovery.simulated_recovery import Database, Host, SimulatedStack
-from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.recovery.simulated_recovery import Host, SimulatedStack
+from tests.support.fakes.recovery.tracking_bucket import TrackingBucket
 from tests.support.fakes.stacks.named_stack import NamedStack
 
 SPLIT_CLUSTER_ID = 0xBAD
 """The ID of a cluster that somebody has restored on a member by hand."""
 
 
-class _TrackingBucket(FakeBucket):
-    """A bucket in which the snapshots that the functions store have a content, and can be restored."""
-
-    world: SweptStack
-
-    def upload_snapshot(
-        self,
-        cluster: str,
-        name: str,
-        chunks: Iterable[bytes],
-        version: str = "",
-        contents: KeyspaceSummary | None = None,
-    ) -> str:
-        world, content = self.world, b"".join(chunks) or b"repeated"
-        super().upload_snapshot(cluster, name, [content], version, contents)
-        uri = self.snapshots[-1] = f"s3://bucket/{cluster}/snapshots/{name}.db"
-        # The content of a fake copy is the URI of its original.
-        database = world.files.get(get_file_name(content.decode())) or world.find_streamed_database()
-        world.files[get_file_name(uri)] = database
-        add_readable_snapshot(world, uri, revision=database.revision)
-        return uri
-
-
 @dataclass
 class SweptStack(SimulatedStack, NamedStack):
     """A simulated stack with DNS names, which records how its members were disturbed."""
 
-    bucket: _TrackingBucket = field(default_factory=_TrackingBucket)
+    bucket: TrackingBucket = field(default_factory=TrackingBucket)
     disruptions: set[str] = field(default_factory=set)
     before_update: Callable[[frozenset[str]], object] = lambda _: None
     """A hook that gets the names of the changed parameters, which include ``Replace2`` for a replaced member."""
@@ -83,11 +58,6 @@ class SweptStack(SimulatedStack, NamedStack):
         if health.reachable and not health.serving and (host := self._find_member_host(member)):
             return replace(health, revision=host.database.revision)
         return health
-
-    def find_streamed_database(self) -> Database:
-        """Return the data of the member that has last sent a snapshot."""
-        name = next(line for line in reversed(self.etcd.history) if line.startswith("snapshot ")).split()[1]
-        return next(host.database for host in self.list_serving_hosts() if host.name == name)
 
     def collect_kept_writes(self) -> frozenset[float]:
         """Return the writes that are on a disk, or in a snapshot that never expires."""
@@ -159,9 +129,7 @@ class SweptCluster(DamagedCluster):
 
     def _copy_snapshot(self, source_key: str, target_key: str) -> None:
         super()._copy_snapshot(source_key, target_key)
-        self.world.files[get_file_name(target_key)] = self.world.files[get_file_name(source_key)]
-        if "/snapshots/" in target_key:
-            self.world.bucket.snapshots.append(f"s3://bucket/{target_key}")
+        self.world.bucket.record_copy(source_key, target_key)
 
     def _revert_resources(self, skipped: Collection[str]) -> str:
         if not (reason := super()._revert_resources(skipped)):

@@ -36,6 +36,7 @@ DAMAGED_DATA_OUTPUT = "cannot restore data: panic: freepages: failed to get all 
 """What the agent reports if etcdutl finds a zeroed page in the database."""
 MEMORY_FAULT_OUTPUT = "cannot restore data: fatal error: fault"
 """What the agent reports if etcdutl cannot read a page, either because of damage or because of an I/O error."""
+WRITE_INTERVAL_SECONDS = 0.001
 DELETED_ALARM = StackResource("watch", "QuorumAlarm", "AWS::CloudWatch::Alarm", "etcd-Watch-QuorumAlarm")
 
 
@@ -120,6 +121,11 @@ class SimulatedStack(FakeStack):
     """A hook that runs before each command to an instance, each write of the stored state, and a command's update."""
     during_staging: Callable[[], object] = lambda: None
     mishaps: MishapSchedule = field(init=False)
+    has_busy_clients: bool = False
+    """Whether clients write whenever there is a quorum: as time passes, and before each command or stop."""
+    after_write: Callable[[float], None] = lambda _: None
+    """A hook that gets each acknowledged write."""
+    _last_write: float = 0.0
 
     def __post_init__(self) -> None:
         self.mishaps = MishapSchedule(self.clock)
@@ -182,14 +188,31 @@ class SimulatedStack(FakeStack):
     def write(self) -> float | None:
         """Write a key, and return the time of the write if the cluster has acknowledged it."""
         self.clock.sleep(3)
+        return self._write_now()
+
+    def _write_now(self) -> float | None:
+        """Write a key without advancing the clock. Writes at the same moment get slightly different times."""
         if (database := self.read_database()) is None:
             return None
-        writes = database.writes | {self.clock.now}
-        self.list_serving_hosts()[0].database = replace(
-            database, revision=database.revision + 1, writes=writes
-        )
-        self.synchronize()
-        return self.clock.now
+
+        written_at = self._last_write = max(self.clock.now, self._last_write + WRITE_INTERVAL_SECONDS)
+        database = replace(database, revision=database.revision + 1, writes=database.writes | {written_at})
+        for host in self.list_serving_hosts():
+            host.database = database
+            host.machine.revision = database.revision
+        self.etcd.revision = database.revision
+
+        self.after_write(written_at)
+        return written_at
+
+    def _let_clients_write(self) -> None:
+        if self.has_busy_clients and self.etcd.has_quorum and not self.etcd.alarms:
+            self._write_now()
+
+    def find_streamed_database(self) -> Database:
+        """Return the data of the member that has last sent a snapshot."""
+        name = next(line for line in reversed(self.etcd.history) if line.startswith("snapshot ")).split()[1]
+        return next(host.database for host in self.list_serving_hosts() if host.name == name)
 
     def take_snapshot(self, *, is_damaged: bool = False) -> str:
         """Store a snapshot and return its URI, or an empty string if there is no quorum."""
@@ -245,6 +268,7 @@ class SimulatedStack(FakeStack):
         super().tick()
         self._finish_slow_starts(host.machine for host in self.hosts.values() if host.is_firewalled)
         self.synchronize()
+        self._let_clients_write()
 
     # --- EC2 ---
 
@@ -255,6 +279,7 @@ class SimulatedStack(FakeStack):
 
     def set_power(self, instance: str, *, is_powered: bool) -> None:
         """Stop or start an instance. A start brings back an etcd that has merely crashed, or was frozen."""
+        self._let_clients_write()
         host = self.hosts[instance]
         host.is_powered, host.has_crashed, host.machine.is_frozen = is_powered, False, False
         host.restarted_at = self.clock.now
@@ -304,6 +329,7 @@ class SimulatedStack(FakeStack):
 
     def send_command(self, identity: Identity, text: str) -> None:
         self.before_side_effect()
+        self._let_clients_write()
         if self._does_agent_miss_request(identity):
             raise Retryable(f"cannot configure {identity.name}: no answer in time")
         host = next((host for host in self.hosts.values() if host.machine.identity == identity), None)
