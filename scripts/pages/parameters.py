@@ -68,8 +68,9 @@ PAGE_FOOTER = """
 Use `sam deploy --parameter-overrides ClusterSize=3`, a file like `file://parameters.yaml`, or `samconfig.toml`.
 `sam` ignores a misspelled name.
 
-**`sam` cuts a value off at its first space without an error**, even in a list in `samconfig.toml`. Put double quotes
-around such a value, inside the quotes of the shell or the file:
+**`sam` cuts a value off at its first space without an error**, even in a list in `samconfig.toml`. So separate the
+items of a list like `SubnetIds` only with commas. Put double quotes around any other such value, inside the quotes of the
+shell or the file:
 
 ```text
 sam deploy --parameter-overrides 'EtcdOptions="max-txn-ops=1024 metrics=extensive"'
