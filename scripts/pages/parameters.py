@@ -69,8 +69,8 @@ Use `sam deploy --parameter-overrides ClusterSize=3`, a file like `file://parame
 `sam` ignores a misspelled name.
 
 **`sam` cuts a value off at its first space without an error**, even in a list in `samconfig.toml`. So separate the
-items of a list like `SubnetIds` only with commas. Put double quotes around any other such value, inside the quotes of the
-shell or the file:
+items of a list like `SubnetIds` only with commas. Put double quotes around any other such value, inside the quotes
+of the shell or the file:
 
 ```text
 sam deploy --parameter-overrides 'EtcdOptions="max-txn-ops=1024 metrics=extensive"'
