@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from etcd_resize.model.records import State
+from etcd_resize.planning.health.assessment import AssessedMember
 
 
 @dataclass(frozen=True, order=True)
@@ -34,6 +35,13 @@ class Terms:
     """The most that the command may do. It may do less."""
     reasons: Collection[str] = ()
     """The facts that must still hold, each as a clause such as ``the cluster has no quorum``."""
+
+
+def build_member_consequence(action: str, member: AssessedMember) -> Consequence:
+    """Return the consequence of an action on a member, which its instance identifies if it has one."""
+    if member.instance:
+        return Consequence(action, member.instance.id, member.instance.label)
+    return Consequence(action, member.address, member.name)
 
 
 def compare_terms(shown: Terms, current: Terms) -> list[str]:

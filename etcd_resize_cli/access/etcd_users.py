@@ -24,7 +24,8 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.prompt import Prompt
+from etcd_resize_cli.terms import Consequence, Terms
 
 AUTH_DISABLED_NOTICE = (
     "Authentication is not enabled yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
@@ -194,6 +195,7 @@ def confirm_and_enable_or_disable_auth(
     account: Account, stack: Stack, action: str, *, confirmed: bool
 ) -> None:
     """Enable or disable etcd's authentication, after printing the consequences and asking for confirmation."""
+    prompt = Prompt(account, stack, needs_confirmation=not confirmed)
     if action == "enable-auth":
         response = send_request(account, stack, operations.ListUsers())
         warnings = [
@@ -203,11 +205,26 @@ def confirm_and_enable_or_disable_auth(
         ]
         print(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
         _warn_if_no_administrator(account, stack, response)
+        prompt.confirm(
+            response, lambda: send_request(account, stack, operations.ListUsers()), _get_lockout_terms
+        )
     else:
         print("After this, each client can read and write all keys, also without a user.")
-    if not confirmed:
-        confirm_with_stack_name(stack.name)
+        prompt.confirm_fixed_terms()
+
     request = (
         operations.EnableAuthentication() if action == "enable-auth" else operations.DisableAuthentication()
     )
     print(f"Authentication is {send_request(account, stack, request)['Authentication']}.")
+
+
+def _get_lockout_terms(listing: operations.UserListing) -> Terms:
+    """Return who loses access once authentication is enabled, and which administrators can still undo that."""
+    consequences = [
+        Consequence("leave no user that can read the keys under", prefix, format_name(prefix))
+        for prefix in listing["Unowned"]
+    ]
+    consequences += [Consequence("lock out a client:", text) for text in listing.get("LockedOut", ())]
+
+    administrators = [name for name, access in listing["Users"].items() if access == ROOT_ACCESS]
+    return Terms(consequences, [f"{format_name(name)} has the role root" for name in administrators])

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.aws import NOT_TERMINATED_FILTER, PROVIDER_TAG, STACK_ID_TAG, find_instances
 from etcd_resize.model.formats.operation import ResponseT
+from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance import maintenance_operations as operations
 from etcd_resize.model.maintenance.adoption import AdoptionSurvey
 from etcd_resize.planning.adoption.old_members import find_obstacles, find_risks
@@ -21,8 +22,9 @@ from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis.output.summary import format_outdated_members_notice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair.messages.progress import show_progress
+from etcd_resize_cli.terms import Consequence, Terms
 
 
 @dataclass(frozen=True)
@@ -50,8 +52,10 @@ class Adoption:
         if self.changer.dry_run:
             echo("This was a dry run, so nothing was changed.")
             return
-        if self.needs_confirmation:
-            confirm_with_stack_name(self.stack.name)
+
+        prompt = Prompt(self.changer.account, self.stack, self.needs_confirmation)
+        survey, report = prompt.confirm((survey, report), self._observe_again, _get_adoption_terms)
+
         with report_if_interrupted("The adoption has not finished. To continue, run etcd-resize adopt"):
             snapshot = self._invoke_maintenance(
                 "taking a snapshot", operations.CreateSnapshot(on_demand=True)
@@ -60,6 +64,12 @@ class Adoption:
             self._remove_old_members(survey)
         echo("Disable etcd on the old hosts, so that it does not start there again.")
         self._take_ownership()
+
+    def _observe_again(self) -> tuple[AdoptionSurvey, HealthReport]:
+        """Examine the cluster after the user's answer. Raise CommandError if there is now a reason to refuse."""
+        survey = self._survey_cluster()
+        self._require_no_obstacles(survey, "Nothing was changed")
+        return survey, fetch_health_report(self.changer.account, self.stack)
 
     def _remove_old_members(self, confirmed: AdoptionSurvey) -> None:
         """Remove the old members one at a time, and examine the cluster again before each removal."""
@@ -120,3 +130,12 @@ class Adoption:
     ) -> ResponseT:
         with show_progress(self.changer.console, description):
             return send_request(self.changer.account, self.stack, request)
+
+
+def _get_adoption_terms(observation: tuple[AdoptionSurvey, HealthReport]) -> Terms:
+    """Return what an adoption takes away. The clients' traffic is left out, because only ``--force`` accepts any."""
+    survey, report = observation
+    consequences = [Consequence("remove", str(old.member.id), old.member.label) for old in survey.old_members]
+    if any(member.serves_v2 for member in report.members):
+        consequences.append(Consequence("rely on a snapshot that lacks the keys of the v2 API"))
+    return Terms(consequences)

@@ -38,12 +38,13 @@ from etcd_resize_cli.diagnosis.checks.stack import PROVIDER_ERRORS_ALARM, find_o
 from etcd_resize_cli.diagnosis.observation import observe_cluster
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair import fencing
+from etcd_resize_cli.repair.planned_repairs import Repair
 from etcd_resize_cli.repair.stack import member_stacks
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
-from etcd_resize_cli.repair.state.state_repair import Repair
 from etcd_resize_cli.restart.gate import open_gate
+from etcd_resize_cli.terms import Consequence, Terms
 
 ELECTION_TIMEOUT_SECONDS = 30.0
 LOG_DELIVERY_TIMEOUT_SECONDS = 15.0
@@ -72,6 +73,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         yield Repair(
             f"move the leadership away from {leader.name}, which is too slow",
             partial(_move_leadership_away, account, stack, situation.assessment, successor.id),
+            [Consequence("move the leadership away from", leader.id, leader.name)],
         )
     if orphaned := find_orphaned_instances(situation):
         names = ", ".join(instance.label for instance in orphaned)
@@ -79,6 +81,8 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         yield Repair(
             f"delete the instances that a rollback has left without a member: {names}",
             partial(delete_orphaned_instances_and_their_stacks, account, stack, ids),
+            [Consequence("terminate", instance.id, instance.label) for instance in orphaned],
+            reason="the cluster is healthy, and has an instance without a member",
         )
     if situation.report.list_affected_members("revocation"):
         yield Repair(
@@ -134,6 +138,8 @@ def _plan_member_removals(account: Account, stack: Stack, situation: Situation) 
         yield Repair(
             f"remove the member {member_id}, because {reason}",
             partial(_remove_member_and_disarm_corrupt_alarm, account, stack, situation.assessment, member_id),
+            [Consequence("remove the member", member_id)],
+            reason=f"the member {member_id} can be removed safely, because {reason}",
         )
 
 
@@ -176,8 +182,11 @@ def confirm_and_recreate_image_parameter(
     if not (parameter and parameter.can_be_recreated):
         return False
     print(f"- {parameter.problem}")
-    if needs_confirmation:
-        confirm_with_stack_name(stack.name)
+
+    find_parameter = partial(image_parameter.find_deleted_image_parameter, account, stack)
+    prompt = Prompt(account, stack, needs_confirmation)
+    prompt.confirm(inventory.deleted_image_parameter, find_parameter, _get_image_parameter_terms)
+
     try:
         image_parameter.recreate_parameter(account, parameter)
     except ClientError as error:  # A missing permission must not block the recovery of the quorum.
@@ -185,6 +194,11 @@ def confirm_and_recreate_image_parameter(
         print(error)
         return False
     return True
+
+
+def _get_image_parameter_terms(parameter: image_parameter.DeletedParameter | None) -> Terms:
+    """Return the terms of the question about the image's parameter. Only an update changes its name or its value."""
+    return Terms(reasons=[f"the SSM parameter {parameter.name} is deleted"] if parameter else [])
 
 
 def trigger_dead_member_replacement_and_wait(account: Account, stack: Stack, console: Console) -> None:
@@ -206,8 +220,8 @@ def trigger_dead_member_replacement_and_wait(account: Account, stack: Stack, con
 def delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, instances: list[str]) -> None:
     """Terminate orphaned instances, and then delete their stacks and network interfaces.
 
-    The cluster is examined again, because an update may have made them members while the user was asked for
-    confirmation. Raise CommandError unless all of them are still orphaned.
+    The cluster is examined again, because an update may have made them members during the repairs before this one.
+    Raise CommandError unless all of them are still orphaned.
     """
     situation = observe_cluster(account, get_stack(account, stack.id))
     if not {*instances} <= {instance.id for instance in find_orphaned_instances(situation)}:
@@ -252,7 +266,7 @@ def terminate_instances_and_delete_their_stacks(account: Account, stack: Stack, 
 def _move_leadership_away(account: Account, stack: Stack, planned: Assessment, successor_id: str) -> None:
     """Transfer the leadership from the slow leader of the assessment ``planned``, preferably to this successor.
 
-    The cluster is assessed again, because it may have changed while the user was asked for confirmation.
+    The cluster is assessed again, because it may have changed until the gate's lock was acquired.
     """
     slow_leader_id = planned.leader.id if planned.leader else ""
     preferred = tuple(voter for voter in planned.voters if voter.id == successor_id)
@@ -286,7 +300,7 @@ def _remove_member_and_disarm_corrupt_alarm(
 ) -> None:
     """Remove a member of the assessment ``planned``, and disarm the CORRUPT alarm if it is raised.
 
-    The cluster is assessed again, because it may have changed while the user was asked for confirmation.
+    The cluster is assessed again, because it may have changed until the gate's lock was acquired.
     """
     gateway = ClusterConnection(account, stack).connect_to_cluster()
     with open_gate(account, stack, "repair", print) as gate:

@@ -16,7 +16,8 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.checks.quorum import find_unfenced_instances
 from etcd_resize_cli.diagnosis.situation import Situation
-from etcd_resize_cli.repair.state.state_repair import Repair
+from etcd_resize_cli.repair.planned_repairs import Repair
+from etcd_resize_cli.terms import Consequence
 
 FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
 """How long to wait for a stop if AWS reports that the zone has failed, or if the last stop has failed."""
@@ -60,6 +61,8 @@ def plan_stopping_abandoned_instances(account: Account, situation: Situation) ->
         yield Repair(
             f"stop {labels}, which may still run the old cluster",
             lambda: _stop_abandoned_instances(account, instances, situation.failed_zones),
+            [Consequence("stop", instance.id, instance.label) for instance in instances],
+            reason="an abandoned instance is running",
         )
 
 

@@ -8,7 +8,8 @@ from functools import partial
 from etcd_resize.planning.health.assessment import join_names
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.state.state_repair import Repair
+from etcd_resize_cli.repair.planned_repairs import Repair
+from etcd_resize_cli.terms import Consequence, build_member_consequence
 
 
 def plan_isolation(
@@ -16,9 +17,20 @@ def plan_isolation(
 ) -> list[Repair]:
     """Return the repair for the diverged members whose data is neither saved nor given up, if there are any."""
     members = [member for member in situation.assessment.unsaved_members if member.name not in give_up]
-    description = f"stop etcd on {join_names(members)}, and save the data in the bucket"
-    names = [member.name for member in members]
-    return [Repair(description, partial(operations.isolate_members, names))] if members else []
+    if not members:
+        return []
+
+    consequences = [build_member_consequence("stop etcd on", member) for member in members]
+    if not situation.report.has_quorum:
+        consequences.append(Consequence("keep the clients of these members from reading and writing"))
+
+    repair = Repair(
+        f"stop etcd on {join_names(members)}, and save the data in the bucket",
+        partial(operations.isolate_members, [member.name for member in members]),
+        consequences,
+        reason="a member has diverged data that is not saved",
+    )
+    return [repair]
 
 
 def describe_effect_on_clients(situation: Situation) -> str:

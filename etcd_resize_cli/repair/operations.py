@@ -46,10 +46,11 @@ from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.messages.progress import show_progress
+from etcd_resize_cli.repair.planned_repairs import Repair
 from etcd_resize_cli.repair.stack import missing_resources, rollback
 from etcd_resize_cli.repair.state import state_repair
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
-from etcd_resize_cli.repair.state.state_repair import Repair, StateDiagnosis
+from etcd_resize_cli.repair.state.state_repair import StateDiagnosis
 from etcd_resize_cli.terms import Terms
 
 _T = TypeVar("_T")
@@ -213,10 +214,11 @@ class StackOperations:
         the deleted stacks of members are left for a later call.
         """
         account, inventory = self.account, self.take_inventory()
-        if self.finish_rollback(needs_update=bool(lost_members or inventory.missing)):
+        needs_update = bool(lost_members or inventory.missing)
+        if self.finish_rollback(needs_update=needs_update, is_only_for_resources=not lost_members):
             inventory = self.take_inventory()
         with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
-            stack, parameters = get_cluster_stack(account, self.stack.name), dict[str, str]()
+            stack, parameters = get_cluster_stack(account, self.stack.id), dict[str, str]()
             if lost_members:
                 parameters = replacement.build_replacement_parameters(account, stack, lost_members.names)
             missing_resources.recreate_resources(
@@ -229,13 +231,14 @@ class StackOperations:
             )
             if parameters and all(resource.stack_id != stack.id for resource in inventory.missing):
                 StackChanger(account, stack.name, self.console, enforce_quota=False).update(stack, parameters)
-        self.stack = get_cluster_stack(account, stack.name)
+        self.stack = get_cluster_stack(account, stack.id)
 
-    def finish_rollback(self, *, needs_update: bool) -> bool:
+    def finish_rollback(self, *, needs_update: bool, is_only_for_resources: bool = False) -> bool:
         """Finish the rollback of a failed update, and return whether there was one to finish.
 
-        A rollback that was disabled is started only if the repair ``needs_update``. Raise CommandError if the user
-        declines that, or if the stack still accepts no update.
+        A rollback that was disabled is started only if the repair ``needs_update``. ``is_only_for_resources``
+        says that the update would do nothing but recreate deleted resources. Raise CommandError if the user declines
+        the rollback, or if the stack still accepts no update.
         """
         stack = self.stack
         if (
@@ -243,11 +246,7 @@ class StackOperations:
             and stack.status.way_out == WayOut.ROLL_BACK
             and not (stack.is_express or stack.root_id)
         ):
-            self.print_and_confirm(
-                [
-                    "The repair needs an update of the stack, so the update that has failed is rolled back first."
-                ]
-            )
+            self._confirm_rollback(is_only_for_resources=is_only_for_resources)
             with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
                 rollback.start_rollback(self.account, stack, self.console)
             self.stack = get_cluster_stack(self.account, stack.id)
@@ -258,3 +257,15 @@ class StackOperations:
         elif needs_update and self.stack.status.has_failed:
             require_updatable(self.stack)
         return self.stack is not stack
+
+    def _confirm_rollback(self, *, is_only_for_resources: bool) -> None:
+        """Ask the user whether an update that has failed with its rollback disabled may be rolled back."""
+        shown = Terms(reasons=["the repair needs an update of the stack"])
+
+        def observe_terms() -> Terms:
+            if is_only_for_resources and not self.take_inventory().missing:
+                return Terms()
+            return shown
+
+        line = "The repair needs an update of the stack, so the update that has failed is rolled back first."
+        self.confirm([line], shown, observe_terms, lambda terms: terms)

@@ -10,12 +10,13 @@
 7. A failed renewal of the certificates is retried last, because it may fail again. After a recovery, it is left to the
    next run, so that its error is not mistaken for that of the recovery.
 
-Each stage prints what it will do, and asks for confirmation before it changes anything.
+Each stage prints what it will do, and asks for confirmation before it changes anything. After the answer, it plans
+again, and acts on that plan.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from botocore.exceptions import BotoCoreError, ClientError
@@ -27,6 +28,7 @@ from etcd_resize.model.health.report import (
 )
 from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize.planning.health.assessment import (
+    AssessedMember,
     Quorum,
     assess_cluster,
     join_names,
@@ -46,9 +48,10 @@ from etcd_resize_cli.repair import cluster_repair, fencing, isolation
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.messages.progress import show_progress
 from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.repair.planned_repairs import Repair, get_repair_terms, select_remaining_repairs
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.revival import list_abandoned_addresses
-from etcd_resize_cli.repair.state.state_repair import Repair
+from etcd_resize_cli.terms import Consequence, Terms, build_member_consequence
 
 
 @dataclass(frozen=True)
@@ -100,23 +103,30 @@ class RepairWorkflow:
         )
         self._repair_resources(inventory)
         diagnosis = operations.diagnose_stored_state()
-        self._confirm_and_perform(diagnosis.repairs, diagnosis.permanent_loss)
+        self._confirm_and_perform(
+            diagnosis.repairs, lambda: operations.diagnose_stored_state().repairs, diagnosis.permanent_loss
+        )
         if diagnosis.permanent_loss:
             return RepairOutcome(None, self._has_acted)
         if find_dead_end(situation := operations.observe_cluster()):
             return RepairOutcome(situation, self._has_acted)
         if isolations := isolation.plan_isolation(operations, situation, self._give_up):
             # What follows depends on the user's view of the saved data, so it needs another run.
-            self._confirm_and_perform(isolations, isolation.describe_effect_on_clients(situation))
+            self._confirm_and_perform(
+                isolations, self._replan_isolation, isolation.describe_effect_on_clients(situation)
+            )
             return RepairOutcome(operations.observe_cluster(), has_acted=True)
         if stops := self._plan_stops_that_may_end_split(situation):
-            self._confirm_and_perform(stops)
+            self._confirm_and_perform(
+                stops, lambda: self._plan_stops_that_may_end_split(operations.observe_cluster())
+            )
             # The members can now be compared, so the next steps depend on a new diagnosis.
             return RepairOutcome(operations.observe_cluster(), has_acted=True)
         if is_split_without_majority(situation):
             return RepairOutcome(situation, self._has_acted)
-        confirmed_repairs = self._plan_cluster_repairs(situation)
-        self._confirm_and_perform(confirmed_repairs)
+        confirmed_repairs = self._confirm_and_perform(
+            self._plan_cluster_repairs(situation), self._replan_cluster_repairs
+        )
         health = operations.fetch_health_report()
         if is_recovering := _needs_recovery(health):
             # The data of another cluster can have the highest revision. It has been saved.
@@ -137,8 +147,8 @@ class RepairWorkflow:
             )
         situation = operations.observe_cluster()
         if is_recovering and (repairs := self._plan_cluster_repairs(situation)):
-            self._confirm_and_perform(repairs)
-            confirmed_repairs, situation = repairs, operations.observe_cluster()
+            confirmed_repairs = self._confirm_and_perform(repairs, self._replan_cluster_repairs)
+            situation = operations.observe_cluster()
         if confirmed_repairs and situation.dns_changes.obsolete:
             # The confirmation to remove a member also covers the DNS records that the member leaves behind.
             with show_progress(operations.console, "delete the DNS records of the removed members"):
@@ -227,7 +237,14 @@ class RepairWorkflow:
             return
         if permanent := [damage for damage in inventory.damages if not damage.problem.command]:
             raise CommandError(str(permanent[0].problem), "missing")
-        self._operations.print_and_confirm(_describe_resource_repairs(inventory))
+
+        inventory = self._operations.confirm(
+            _describe_resource_repairs(inventory),
+            inventory,
+            self._operations.take_inventory,
+            _get_resource_terms,
+        )
+
         self._has_acted = True
         for fix in filter(None, (damage.fix for damage in inventory.damages)):
             try:
@@ -245,6 +262,23 @@ class RepairWorkflow:
         No member may join while another one is unhealthy or lost, unless the same update replaces that one. The user
         cannot replace it first, because the stack accepts no other update while a nested stack is deleted.
 
+        Raise CommandError if the user does not confirm their replacement.
+        """
+        members = self._find_members_that_block_update(inventory)
+        if not members:
+            return LostMembers()
+
+        members = self._operations.confirm(
+            [f"- replace {join_names(members)}, because no member can join beside an unhealthy one"],
+            members,
+            lambda: self._find_members_that_block_update(self._operations.take_inventory()),
+            _get_replacement_terms,
+        )
+        return LostMembers(tuple(member.name for member in members))
+
+    def _find_members_that_block_update(self, inventory: Inventory) -> list[AssessedMember]:
+        """Return the members that keep those of the deleted member stacks from joining, sorted by name.
+
         Raise CommandError if no member can be replaced, because the functions cannot reach enough of them.
         """
         cluster = self._operations.stack.cluster_name
@@ -255,20 +289,16 @@ class RepairWorkflow:
         }
         situation = self._operations.observe_cluster() if deleted else Situation(HealthReport())
         if not situation.report.has_quorum:
-            return LostMembers()
+            return []
         if problem := next(check_hidden_voters(situation), None):
             raise CommandError(f"{problem}. Then run {REPAIR_COMMAND} again")
+
         blocking = {
-            member.name
+            member.name: member
             for member in find_members_that_block_joins(situation.assessment)
             if member.is_wanted and not is_starting(situation.assessment, member)
         }
-        names = tuple(sorted(blocking - deleted))
-        if names:
-            self._operations.print_and_confirm(
-                [f"- replace {', '.join(names)}, because no member can join beside an unhealthy one"]
-            )
-        return LostMembers(names)
+        return [blocking[name] for name in sorted(blocking.keys() - deleted)]
 
     def _plan_cluster_repairs(self, situation: Situation) -> list[Repair]:
         operations = self._operations
@@ -276,14 +306,46 @@ class RepairWorkflow:
         if problems := "; ".join(
             problem.text for problem in dns_records.describe_problems(situation.dns_changes)
         ):
-            repairs.append(Repair(f"correct the DNS records, because {problems}", self._correct_dns_records))
+            consequences = [Consequence("correct the DNS records")]
+            consequences += [
+                Consequence("delete the DNS record", record["Name"])
+                for record in situation.dns_changes.obsolete
+            ]
+            repairs.append(
+                Repair(
+                    f"correct the DNS records, because {problems}", self._correct_dns_records, consequences
+                )
+            )
         return repairs
+
+    def _replan_isolation(self) -> list[Repair]:
+        situation = self._operations.observe_cluster()
+        if find_dead_end(situation):
+            return []
+        return isolation.plan_isolation(self._operations, situation, self._give_up)
+
+    def _replan_cluster_repairs(self) -> list[Repair]:
+        """Plan the repairs of the running cluster again, unless something that takes precedence has happened.
+
+        For example, a corrupt member must not be removed once it is known to have writes that are not saved.
+        """
+        situation = self._operations.observe_cluster()
+        if find_dead_end(situation):
+            return []
+        if isolations := isolation.plan_isolation(self._operations, situation, self._give_up):
+            return isolations
+        if is_split_without_majority(situation):
+            return []
+        return self._plan_cluster_repairs(situation)
 
     def _retry_failed_renewal(self, situation: Situation) -> Situation:
         """Retry the renewal of the certificates if it has failed, and return the situation afterwards."""
         if not (retries := self._operations.plan_certificate_renewal_retry(situation)):
             return situation
-        self._confirm_and_perform(retries)
+        self._confirm_and_perform(
+            retries,
+            lambda: self._operations.plan_certificate_renewal_retry(self._operations.observe_cluster()),
+        )
         return self._operations.observe_cluster()
 
     def _correct_dns_records(self) -> None:
@@ -298,21 +360,50 @@ class RepairWorkflow:
             denials.dismiss(error)
             operations.console.print(f"cannot correct the DNS records: {error}")
 
-    def _confirm_and_perform(self, repairs: Sequence[Repair], warning: str = "") -> None:
-        """Print the repairs and the warning, ask once for all of them, and perform them in order."""
-        if repairs:
-            self._operations.print_and_confirm(_describe_repairs(repairs, warning))
-            self._has_acted = True
-        elif warning:
-            self._operations.console.print(warning)
+    def _confirm_and_perform(
+        self, shown: Sequence[Repair], replan: Callable[[], Sequence[Repair]], warning: str = ""
+    ) -> Sequence[Repair]:
+        """Print the repairs and the warning, ask once for all of them, and perform those that are still needed.
+
+        ``replan`` plans the same stage from a new observation. Return the repairs that were performed.
+        """
+        console = self._operations.console
+        if not shown:
+            if warning:
+                console.print(warning)
+            return []
+
+        repairs = self._operations.confirm(
+            _describe_repairs(shown, warning),
+            shown,
+            lambda: select_remaining_repairs(shown, replan()),
+            get_repair_terms,
+        )
+        for repair in shown:
+            if not any(repair.overlaps(other) for other in repairs):
+                console.print(f"The repair no longer needs to {repair.description}.")
+
+        self._has_acted = True
         for repair in repairs:
-            with show_progress(self._operations.console, repair.description):
+            with show_progress(console, repair.description):
                 repair.perform()
+        return repairs
 
 
 def _needs_recovery(report: HealthReport) -> bool:
     """Return whether the quorum is lost or unknown, or an earlier recovery has not finished."""
     return report.recovering or (bool(report.state) and assess_cluster(report).quorum != Quorum.PRESENT)
+
+
+def _get_resource_terms(inventory: Inventory) -> Terms:
+    consequences = [Consequence("create", f"{resource} again") for resource in inventory.missing]
+    consequences += [Consequence("have to repair this:", damage.problem.text) for damage in inventory.damages]
+    return Terms(consequences, ["a resource is deleted or damaged"] if consequences else [])
+
+
+def _get_replacement_terms(members: Sequence[AssessedMember]) -> Terms:
+    consequences = [build_member_consequence("replace", member) for member in members]
+    return Terms(consequences, ["an unhealthy member keeps the new ones from joining"] if members else [])
 
 
 def _describe_repairs(repairs: Sequence[Repair], warning: str = "") -> list[str]:

@@ -35,7 +35,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair.messages import prefix_restore_texts as texts
 
 RESUME_ADVICE = "Keys that are already restored stay. To restore the others, run the same command again."
@@ -71,8 +71,10 @@ def restore_prefix(
         if not plan.write_count:
             console.print("There is no key to write: nothing has changed.")
             return
-        if needs_confirmation:
-            confirm_with_stack_name(name, f"write {texts.format_key_count(plan.write_count)}")
+
+        # The function writes only the planned keys, and each only if no client has changed it since the comparison.
+        action = f"write {texts.format_key_count(plan.write_count)}"
+        Prompt(account, stack, needs_confirmation, action).confirm_fixed_terms()
     except KeyboardInterrupt as interrupt:
         raise CommandError("\ninterrupted: nothing was changed") from interrupt
     console.print("\n".join(texts.describe_outcome(run.write_keys(plan))))

@@ -6,7 +6,7 @@ permissions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
@@ -15,6 +15,7 @@ from etcd_resize.model.records import get_member_record_key
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.repair.planned_repairs import Repair
 from etcd_resize_cli.repair.state.ca_trust import CaTrust
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.state.object_versions import ObjectHistory
@@ -24,15 +25,7 @@ from etcd_resize_cli.repair.state.state_bucket import (
     StateBucket,
 )
 from etcd_resize_cli.repair.state.state_writer import StateWriter
-
-
-@dataclass(frozen=True)
-class Repair:
-    """A planned repair, with its description and the action that performs it."""
-
-    description: str
-    """The text shown to the user, who confirms all repairs before the first one is performed."""
-    perform: Callable[[], object]
+from etcd_resize_cli.terms import Consequence
 
 
 @dataclass(frozen=True)
@@ -76,6 +69,7 @@ class StoredState:
             yield Repair(
                 f"undelete {_summarize_deleted_objects(deleted, self._stack.cluster_name)}",
                 lambda: self._objects.undelete_objects(deleted),
+                is_planned_once=True,  # After the next scheduled snapshot, no plan has the deleted snapshots.
             )
         if untrusted := self.trust.find_untrusted_ca_version_ids():
             key = self._objects.build_s3_key(CA_OBJECT_NAME)
@@ -87,9 +81,15 @@ class StoredState:
                 lambda: self._objects.delete_versions(
                     [(key, version) for version in version_ids], "delete a version of"
                 ),
+                [Consequence(f"delete this version of {key}:", version) for version in version_ids],
+                reason=f"no member trusts the newest version of {key}",
             )
         if self.trust.permanent_ca_loss_message:
-            yield Repair("take a snapshot, for a new stack", self._cluster.take_snapshot)
+            yield Repair(
+                "take a snapshot, for a new stack",
+                self._cluster.take_snapshot,
+                reason="the certificate authority is lost for good",
+            )
         # The members can be queried only with the functions' certificate.
         if not self.trust.permanent_ca_loss_message or self._objects.has_any_version(
             self._objects.build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)

@@ -8,9 +8,12 @@ import pytest
 import yaml
 
 from etcd_resize.errors import Refused
+from etcd_resize.planning.access.users import ROOT_ACCESS
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access.client_certificates import Application
+from tests.support.account.clusters import add_maintenance_function
 from tests.support.account.fake_account import FakeAccount
+from tests.support.account.late_answers import confirm_late, read_late_refusal
 from tests.support.account.services.secrets_manager import SecretsManagerService
 from tests.support.fakes.builders.described_stack import STACK
 
@@ -104,3 +107,57 @@ def test_missing_administrator_causes_a_warning_but_no_failure(
     assert ("\n  etcd-resize user add NAME --root\n" in capsys.readouterr().err) == (
         "admin" not in root_users
     )
+
+
+LISTING = {
+    "Authentication": "disabled",
+    "Users": {"admin": ROOT_ACCESS, "orders": "/orders/"},
+    "Unowned": ["/old/"],
+    "LockedOut": [],
+}
+
+
+@pytest.mark.usefixtures("manager")
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"Unowned": ["/new/", "/old/"]}, "no user that can read the keys under /new/"),
+        ({"LockedOut": ["Kubernetes has no user"]}, "Kubernetes has no user"),
+        ({"Users": {"orders": "/orders/"}}, "that admin has the role root"),
+    ],
+)
+def test_authentication_is_not_enabled_if_it_would_lock_out_more_than_was_shown(
+    account: FakeAccount, change: dict[str, object], message: str
+) -> None:
+    listing = dict(LISTING)
+    requests = add_maintenance_function(account, listing)
+
+    refusal = read_late_refusal(account, "etcd-resize user enable-auth", lambda: listing.update(change))
+
+    assert message in refusal
+    assert "enable-auth" not in [request["action"] for request in requests]
+
+
+@pytest.mark.usefixtures("manager")
+def test_user_that_is_added_during_the_question_outdates_nothing(account: FakeAccount) -> None:
+    listing = dict(LISTING)
+    requests = add_maintenance_function(account, listing)
+    change = {"Users": {"admin": ROOT_ACCESS, "orders": "/orders/", "old": "/old/"}, "Unowned": []}
+
+    confirm_late(account, "etcd-resize user enable-auth", lambda: listing.update(change))
+
+    assert requests[-1]["action"] == "enable-auth"
+
+
+@pytest.mark.usefixtures("manager")
+def test_authentication_of_another_stack_of_the_same_name_is_not_disabled(account: FakeAccount) -> None:
+    requests = add_maintenance_function(account, LISTING)
+
+    def create_stack_again() -> None:
+        account.cloudformation.find_stack("etcd").delete()
+        account.cloudformation.add_stack(outputs={**STACK.outputs})
+
+    refusal = read_late_refusal(account, "etcd-resize user disable-auth", create_stack_again)
+
+    assert "another stack has its name" in refusal
+    assert not requests

@@ -14,6 +14,7 @@ from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize_cli.errors import CommandError
+from tests.support.account.late_answers import confirm_late, read_late_refusal
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
@@ -169,3 +170,33 @@ def test_function_removes_only_one_confirmed_member_for_a_request(world: JoinedS
     for _ in range(2):
         world.invoke({"action": "remove-old-member", "members": [world.ids[name] for name in OLD_MEMBERS]})
     assert world.list_member_names() == [*OWN_NAMES, "old-2", "old-3"]
+
+
+def add_old_member(world: JoinedStack) -> None:
+    identity = Identity("etcd", "old-4", "10.9.0.4")
+    world.etcd.members.append(Member(4, identity.name, (identity.peer_url,), (identity.client_url,)))
+
+
+LATE_CHANGES: dict[str, Callable[[JoinedStack], object]] = {
+    "would now remove old-4": add_old_member,
+    "clients still use old-3": lambda world: world.etcd.open_streams.update({world.ids["old-3"]: 1}),
+    "lacks the keys of the v2 API": lambda world: setattr(world.etcd, "serves_v2", True),
+}
+
+
+@pytest.mark.parametrize("message", LATE_CHANGES)
+def test_change_during_the_question_stops_the_adoption(world: JoinedStack, message: str) -> None:
+    account = SimulatedCluster(world).account
+
+    refusal = read_late_refusal(account, "etcd-resize adopt", lambda: LATE_CHANGES[message](world))
+
+    assert message in refusal
+    assert (world.etcd.history, world.bucket.snapshots) == ([], [])
+
+
+def test_old_member_that_fails_during_the_question_is_still_removed(world: JoinedStack) -> None:
+    account = SimulatedCluster(world).account
+
+    confirm_late(account, "etcd-resize adopt", lambda: world.etcd.down.add(world.ids["old-3"]))
+
+    assert world.list_member_names() == OWN_NAMES

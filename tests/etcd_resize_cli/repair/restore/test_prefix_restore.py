@@ -23,6 +23,7 @@ from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.repair.restore import prefix_restore
 from etcd_resize_cli.subcommands import restore as restore_command
 from tests.support.account.fake_account import FakeAccount
+from tests.support.account.late_answers import read_late_refusal
 
 RESTORE = ["--region", "eu-west-1", "restore", "s3://bucket/monday.db"]
 EMPTY_PLAN = PrefixRestorePlan(1, 10, "")
@@ -189,3 +190,16 @@ def test_no_key_is_written_unless_the_user_confirms(
     assert main([*RESTORE, "--prefix", "/a/"]) == 1
     assert function.requests[-1]["action"] == "compare"
     assert "nothing was changed" in capsys.readouterr().err
+
+
+def test_no_key_is_written_if_an_update_has_begun_during_the_question(
+    account: FakeAccount, function: ScriptedFunction
+) -> None:
+    function.responses = [BEGUN, COMPARED]
+    stack = account.cloudformation.find_stack("etcd")
+    line = f"etcd-resize {' '.join(RESTORE)} --prefix /a/"
+
+    refusal = read_late_refusal(account, line, lambda: stack.set_status("UPDATE_IN_PROGRESS"))
+
+    assert "now in UPDATE_IN_PROGRESS" in refusal
+    assert function.requests[-1]["action"] == "compare"
