@@ -30,7 +30,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     describe_missing_stack,
     find_stack,
-    require_cluster_stack,
+    require_project_stack,
 )
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
@@ -58,7 +58,7 @@ def restore_prefix(
         raise CommandError(
             f"{describe_missing_stack(account, name)}. The option --prefix restores keys only into a running cluster"
         )
-    require_cluster_stack(account, stack)
+    require_project_stack(account, stack)
     try:
         run = PrefixRestoreRun(account, stack, console, snapshot, prefix, overwrite=overwrite)
         plan, obstacle = run.compare_keys()
