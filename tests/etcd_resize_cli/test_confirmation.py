@@ -6,11 +6,18 @@ from collections.abc import Callable
 
 import pytest
 
+from etcd_resize_cli import prompt
 from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
+from etcd_resize_cli.console import create_console
+from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.terms import Consequence, Terms
-from tests.support.account.terminal import create_late_terminal
+from tests.support.account.clusters import add_maintenance_function, create_account
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.late_answers import read_late_refusal
+from tests.support.account.services import ACCESS_DENIED, build_error
+from tests.support.account.terminal import Terminal, create_late_terminal
 from tests.support.sweep.stack import SweptCluster
 from tests.support.sweep.worlds import situations
 
@@ -18,6 +25,8 @@ STOP_FIRST = Consequence("stop", "i-1", "etcd-1 (i-1)")
 STOP_SECOND = Consequence("stop", "i-2", "etcd-2 (i-2)")
 NO_QUORUM = "the cluster has no quorum"
 SHOWN = Terms([STOP_FIRST, STOP_SECOND], [NO_QUORUM])
+COMPACT = "etcd-resize defragment --compact"
+OUTAGE = build_error("ServiceUnavailable", status=503)
 
 
 @pytest.fixture
@@ -33,8 +42,8 @@ def confirm_late(
     """Confirm ``SHOWN`` after ``meanwhile`` has run, and return the observation that the caller would act on."""
     with cluster.account.replace_edges(), create_late_terminal(meanwhile).attach():
         account = cluster.account.connect()
-        prompt = Prompt(account, get_cluster_stack(account, "etcd"), needs_confirmation=True)
-        return prompt.confirm(SHOWN, observe, lambda terms: terms)
+        question = Prompt(account, get_cluster_stack(account, "etcd"), needs_confirmation=True)
+        return question.confirm(SHOWN, observe, lambda terms: terms)
 
 
 def test_caller_acts_on_the_second_observation_if_it_does_less(cluster: SweptCluster) -> None:
@@ -79,3 +88,127 @@ def test_writes_and_snapshots_outdate_nothing(cluster: SweptCluster) -> None:
         cluster.account.run("etcd-resize snapshot").check_exit_status()
 
     assert confirm_late(cluster, work) == SHOWN
+
+
+def test_update_that_has_begun_before_the_question_is_noticed(cluster: SweptCluster) -> None:
+    with cluster.account.replace_edges(), Terminal().attach():
+        account = cluster.account.connect()
+        question = Prompt(account, get_cluster_stack(account, "etcd"), needs_confirmation=True)
+        cluster.stack.set_status("UPDATE_IN_PROGRESS")
+
+        with pytest.raises(CommandError, match="now in UPDATE_IN_PROGRESS"):
+            question.confirm_fixed_terms()
+
+
+def test_update_that_begins_during_the_second_observation_is_noticed(cluster: SweptCluster) -> None:
+    def observe_slowly() -> Terms:
+        cluster.stack.set_status("UPDATE_IN_PROGRESS")
+        return SHOWN
+
+    with pytest.raises(CommandError, match="now in UPDATE_IN_PROGRESS"):
+        confirm_late(cluster, observe=observe_slowly)
+
+
+# --- Failed calls, with a command whose terms are fixed ---
+
+
+@pytest.mark.parametrize("operation", ["describe_stacks", "get_object"])
+@pytest.mark.parametrize("error", [OUTAGE, ACCESS_DENIED], ids=["outage", "denial"])
+def test_check_that_keeps_failing_changes_nothing(
+    cluster: SweptCluster, operation: str, error: Exception
+) -> None:
+    requests = add_maintenance_function(cluster.account, {})
+
+    refusal = read_late_refusal(
+        cluster.account, COMPACT, lambda: cluster.account.responses.update({operation: error})
+    )
+
+    assert "nothing was changed" in refusal
+    assert not requests
+
+
+@pytest.mark.parametrize("operation", ["describe_stacks", "get_object"])
+def test_one_failed_call_outdates_nothing(cluster: SweptCluster, operation: str) -> None:
+    requests = add_maintenance_function(cluster.account, {})
+
+    cluster.account.run(COMPACT, create_late_terminal(lambda: cluster.account.fail_once(operation, OUTAGE)))
+
+    assert requests == [{"action": "compact"}]
+
+
+def test_user_without_access_to_the_bucket_can_confirm(cluster: SweptCluster) -> None:
+    requests = add_maintenance_function(cluster.account, {})
+    cluster.account.responses["get_object"] = ACCESS_DENIED
+
+    terminal = cluster.account.run(COMPACT)
+
+    assert requests == [{"action": "compact"}]
+    assert "s3:GetObject" not in terminal.output
+
+
+def test_history_of_a_restored_cluster_is_not_discarded(cluster: SweptCluster) -> None:
+    requests = add_maintenance_function(cluster.account, {})
+    restore = f"etcd-resize restore {cluster.world.bucket.snapshots[0]}"
+
+    refusal = read_late_refusal(
+        cluster.account, COMPACT, lambda: cluster.account.run(restore).check_exit_status()
+    )
+
+    assert "another repair or restore" in refusal
+    assert not requests
+
+
+# --- The countdown ---
+
+
+def run_during_countdown(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], object]) -> None:
+    """Put the user at a terminal, and let them stay silent while ``meanwhile`` runs in the first countdown."""
+    pending = [meanwhile]
+
+    def wait(_deadline: float) -> bool:
+        if pending:
+            pending.pop()()
+        return False
+
+    monkeypatch.setattr(prompt, "_can_read_terminal", lambda: True)
+    monkeypatch.setattr(prompt, "_wait_for_cancellation", wait)
+
+
+def test_update_during_the_countdown_is_not_overwritten(
+    cluster: SweptCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run_during_countdown(
+        monkeypatch, lambda: cluster.account.run("etcd-resize resize 5 --yes").check_exit_status()
+    )
+
+    assert "no longer holds" in cluster.account.run("etcd-resize resize 1").error
+    assert len(cluster.world.member_entries) == 5
+
+
+def test_writes_during_the_countdown_outdate_nothing(
+    cluster: SweptCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run_during_countdown(monkeypatch, cluster.world.write)
+
+    terminal = cluster.account.run("etcd-resize resize 1")
+
+    assert "This starts in" in terminal.output
+    assert len(cluster.world.member_entries) == 1
+
+
+def test_stack_that_is_created_during_the_countdown_is_not_updated(monkeypatch: pytest.MonkeyPatch) -> None:
+    account = FakeAccount()
+    run_during_countdown(monkeypatch, account.cloudformation.add_stack)
+    changer = StackChanger(account.connect(), "etcd", create_console())
+
+    with pytest.raises(CommandError, match="a stack with the name etcd has been created"):
+        changer.announce(["this restore creates a new stack."])
+
+
+def test_risk_that_arises_during_the_countdown_is_not_covered(monkeypatch: pytest.MonkeyPatch) -> None:
+    risks = ["etcd-2 may have writes."]
+    run_during_countdown(monkeypatch, lambda: risks.append("etcd-3 may have writes."))
+    changer = StackChanger(create_account("etcd").connect(), "etcd", create_console())
+
+    with pytest.raises(CommandError, match="would now take this risk: etcd-3"):
+        changer.announce(risks, lambda: risks)
