@@ -194,7 +194,7 @@ def _run_command_and_report_errors(
     """
     record_run: Callable[[str], None] = lambda _: None  # noqa: E731
     # These imports load boto3, which takes a second. --help should not wait for it.
-    from etcd_resize_cli.cloud.session import denials  # noqa: PLC0415
+    from etcd_resize_cli.cloud.session import denials, outages  # noqa: PLC0415
     from etcd_resize_cli.cloud.session.account import Account  # noqa: PLC0415
     from etcd_resize_cli.diagnosis import command_history  # noqa: PLC0415
     from etcd_resize_cli.diagnosis.remedies.advice import look_up_runtime_remedy  # noqa: PLC0415
@@ -233,8 +233,9 @@ def _run_command_and_report_errors(
             error.__cause__, BotoCoreError | ClientError
         )
         cause = (is_from_store and error.__cause__) or error
-        record_run(text := denials.format_denial(cause) or _format_error(cause))
-        print(text, file=sys.stderr)
+        text = denials.format_denial(cause) or _format_error(cause)
+        record_run(text)
+        print(*filter(None, [text, outages.describe_failed_call(cause)]), sep="\n", file=sys.stderr)
         # The stack may be partly deleted, so only ``status`` can tell whether a repair helps.
         if remedy := look_up_runtime_remedy(str(cause), has_intact_stack=False):
             print(f"What to do: {remedy}", file=sys.stderr)

@@ -80,6 +80,7 @@ class Account:
         self._profile = profile
         self._session = boto3.Session(profile_name=profile or None, region_name=chosen_region)
         denials.register_handlers(self._session.events)
+        outages.register_handlers(self._session.events)
         request_tokens.register_handlers(self._session.events)
         self._get_cached_client, self._session_lock = cache(self._create_client), threading.Lock()
         self.log_search_limiter = RateLimiter(LOG_SEARCHES_PER_SECOND, LOG_SEARCH_BURST)

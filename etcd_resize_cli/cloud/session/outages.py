@@ -1,4 +1,4 @@
-"""Let the command's waits outlast a short outage of AWS or of the network.
+"""Let the command's waits outlast a short outage of AWS or of the network, and name the call that has failed.
 
 Other calls keep boto3's quick retries, so that the command fails at once without a network, and so that the outage of
 one service delays neither a diagnosis nor a repair.
@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import ClientError, WaiterError
 
 from etcd_resize.aws import is_transient_error
 from etcd_resize.aws.request_tokens import find_token_parameter
@@ -25,6 +25,8 @@ from etcd_resize_cli.errors import FunctionOutageError
 OUTAGE_TIMEOUT_SECONDS = 120.0
 RETRY_PAUSE_SECONDS = 2.0
 _CONTEXT_KEY = "etcd_resize_outage"
+_CALL_KEY = "EtcdResizeCall"
+"""The key under which a call's name is added to its context, to its error response, and to its exception."""
 
 _T = TypeVar("_T")
 _retries_each_call = ContextVar("retries_each_call", default=False)
@@ -48,6 +50,40 @@ class _Outage:
                 file=sys.stderr,
             )
         return True
+
+
+def register_handlers(events: Any) -> None:
+    """Make the errors of a boto3 session's clients carry the name of their call, whose service boto3 omits."""
+    events.register("before-parameter-build", _add_call_to_context)
+    events.register("after-call", _add_call_to_response)
+    events.register("after-call-error", _add_call_to_exception)
+
+
+def _add_call_to_context(model: Any, context: dict[str, Any], **_: object) -> None:
+    context[_CALL_KEY] = f"{model.name} to {model.service_model.service_id}"
+
+
+def _add_call_to_response(parsed: dict[str, Any], context: Mapping[str, Any], **_: object) -> None:
+    if "Error" in parsed:
+        parsed[_CALL_KEY] = context.get(_CALL_KEY, "")
+
+
+def _add_call_to_exception(exception: Exception, context: Mapping[str, Any], **_: object) -> None:
+    setattr(exception, _CALL_KEY, context.get(_CALL_KEY, ""))
+
+
+def describe_failed_call(error: BaseException | None) -> str:
+    """Name the service and the call if an outage or throttling has caused the error, or return an empty string."""
+    if error is None:
+        return ""
+    if isinstance(error, WaiterError):
+        return describe_failed_call(ClientError(error.last_response or {}, ""))
+    if not is_transient_error(error):
+        return describe_failed_call(error.__cause__)
+
+    details = error.response if isinstance(error, ClientError) else vars(error)
+    call = details.get(_CALL_KEY)
+    return f"The call {call} has failed." if call else ""
 
 
 def read_through_outage(read: Callable[[], _T], timeout_seconds: float = OUTAGE_TIMEOUT_SECONDS) -> _T:

@@ -15,7 +15,7 @@ from typing import Any
 from boto3.session import Session
 from botocore import xform_name
 from botocore.credentials import Credentials
-from botocore.exceptions import ClientError, ParamValidationError
+from botocore.exceptions import BotoCoreError, ClientError, ParamValidationError
 from botocore.handlers import handle_copy_source_param
 from botocore.hooks import HierarchicalEmitter
 from botocore.validate import validate_parameters
@@ -59,6 +59,9 @@ class FakeSession:
             ParamValidationError
         ) as error:  # The command would take this for the failure of an optional check.
             raise AssertionError(f"the request for {operation} is invalid: {error}") from error
+        except BotoCoreError as error:
+            self.events.emit(f"after-call-error.{service}", exception=error, context=context)
+            raise
         except ClientError as error:
             response = copy.deepcopy(error.response)
         self.events.emit(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -12,9 +13,11 @@ from etcd_resize.model.maintenance.maintenance_operations import CreateSnapshot
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, describe_stack
 from etcd_resize_cli.cloud.ec2 import instance_power
 from etcd_resize_cli.cloud.functions import invocations
+from etcd_resize_cli.cloud.session import outages
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.errors import CommandError
+from tests.support.account import services
 from tests.support.account.clusters import create_account
 from tests.support.fakes.services.scripted_aws import (
     Response,
@@ -24,6 +27,8 @@ from tests.support.fakes.services.scripted_aws import (
     each_failure,
     serve_scripted_aws,
 )
+from tests.support.sweep.stack import SweptCluster
+from tests.support.sweep.worlds import situations
 
 STACK = Stack("etcd", "arn", "UPDATE_COMPLETE", {}, {})
 DELETED_STACK = (
@@ -157,3 +162,43 @@ def test_status_waits_through_an_outage_unless_its_first_call_fails() -> None:
     terminal = account.run("etcd-resize status --wait 600")
     assert (terminal.exit_status, clock.now) == (1, 50)
     assert terminal.stderr.startswith("Could not connect to the endpoint URL")
+
+
+@each_failure
+def test_error_of_a_real_client_names_its_service_and_call(
+    aws: ScriptedAws, failure: Response | None
+) -> None:
+    aws.respond = lambda _: failure
+
+    with pytest.raises((BotoCoreError, ClientError)) as raised:
+        describe_stack(Account(), "etcd")
+
+    assert (
+        outages.describe_failed_call(raised.value) == "The call DescribeStacks to CloudFormation has failed."
+    )
+
+
+@pytest.mark.parametrize("service", ["CloudFormation", "EC2", "Lambda", "S3"])
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_repair_names_the_service_that_is_down(service: str, *, is_reachable: bool) -> None:
+    account = SweptCluster(situations.leave_one_survivor()).account
+    refresh_service = account.refresh_service
+
+    def fail(name: str) -> None:
+        if name != service.lower():
+            refresh_service(name)
+        elif is_reachable:
+            raise services.build_error("ServiceUnavailable", "Service Unavailable", 503)
+        else:
+            raise EndpointConnectionError(endpoint_url="https://127.0.0.1")
+
+    account.refresh_service = fail
+
+    assert re.search(rf"The call \w+ to {service} has failed", account.run("etcd-resize repair").error)
+
+
+def test_rejected_request_is_not_reported_as_a_failed_call() -> None:
+    account = create_account("etcd")
+    account.responses["describe_stacks"] = services.build_error("ValidationError", "the name is invalid")
+
+    assert account.run("etcd-resize repair").error == "the name is invalid"
