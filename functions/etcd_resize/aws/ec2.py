@@ -66,10 +66,7 @@ class Instances:
         return parse_image(response[0])
 
     def verify_member_instance(self, member: DesiredMember, stack_id: str) -> None:
-        """Raise Refused unless the member's EC2 instance exists, has the member's IP, and belongs to this stack.
-
-        The instance belongs to this stack if a stack that is nested in ``stack_id`` has created it.
-        """
+        """Raise Refused unless the member's EC2 instance exists, has the member's IP, and belongs to this stack."""
         name, instance = member.name, member.instance
         with translate_aws_errors(f"look up the instance {instance}"):
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
@@ -82,9 +79,8 @@ class Instances:
         if member.identity.address not in addresses:
             text = f"{name} should run on {instance}, but EC2 shows another address for that instance"
             raise UnusableSource(text, "undo the change of its network interface")
-        if not any(is_from_nested_stack(description, stack_id) for description in descriptions):
-            text = f"{name} should run on {instance}, but this stack did not create that instance"
-            raise UnusableSource(text, "let only CloudFormation invoke the function")
+        for description in descriptions:
+            _check_instance_belongs_to_stack(member, description, stack_id)
 
     def find_stack_ids_of_member_instances(self, provider: str) -> set[str]:
         """Return the IDs of the CloudFormation stacks that created the instances of the members.
@@ -274,6 +270,26 @@ class Instances:
             TERMINATED
             if _is_terminated(descriptions[0])
             else str(descriptions[0].get("State", {}).get("Name", ""))
+        )
+
+
+def _check_instance_belongs_to_stack(
+    member: DesiredMember, description: Mapping[str, Any], stack_id: str
+) -> None:
+    """Raise UnusableSource unless a nested stack has created the instance, or the stack declares it as a member.
+
+    The stack may have other instances of its own, so it declares a member with the provider's tag.
+    """
+    if is_from_nested_stack(description, stack_id):
+        return
+
+    tags = parse_tags(description)
+    text = f"{member.name} should run on {member.instance}, but this stack did not create that instance"
+    if tags.get(STACK_ID_TAG) != stack_id:
+        raise UnusableSource(text, "let only CloudFormation invoke the function")
+    if PROVIDER_TAG not in tags:
+        raise UnusableSource(
+            f"{text} as a member", f"give it the tag {PROVIDER_TAG}, with the function's ARN"
         )
 
 

@@ -402,6 +402,15 @@ def test_instance_of_nested_stack_is_confirmed(instances: Instances, ec2: Stubbe
     instances.verify_member_instance(DESIRED_MEMBER, STACK_ID)
 
 
+def test_instance_of_the_stack_itself_is_confirmed_by_its_tag(instances: Instances, ec2: Stubber) -> None:
+    response = build_describe_response("10.0.0.5", STACK_ID)
+    response["Reservations"][0]["Instances"][0]["Tags"].append(
+        {"Key": "etcd-resize:provider", "Value": "arn"}
+    )
+    ec2.add_response("describe_instances", response)
+    instances.verify_member_instance(DESIRED_MEMBER, STACK_ID)
+
+
 def test_member_stacks_are_found_by_instance_tags(instances: Instances, ec2: Stubber) -> None:
     events = [
         *build_describe_response("10.0.0.5", build_nested_stack_id(1))["Reservations"],
