@@ -12,16 +12,22 @@ from etcd_resize.cloudformation.request import MemberProperties, Request, Settin
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Forbidden, Missing, Refused
+from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Forbidden, Missing, Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
+from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.aws.stack_description import build_cluster_token
 from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.records import MemberRecord, get_member_record_key
+from etcd_resize.model.records import MemberRecord, State, get_member_record_key
 from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
+from etcd_resize.resources.lifecycle import EDITS_PAGE, ignore_cluster_if_gone
 
 logger = logging.getLogger(__name__)
+
+
+class NameCannotChange(Refused):
+    """An event asks for another name at the same address. The resource of an Update keeps its physical ID."""
 
 
 def handle_member_resource(services: Services, request: Request) -> Attributes:
@@ -37,20 +43,79 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
         if previous:
             _record_that_member_left(services, previous)
         return {}
-    record = services.state_store.read_member_record(properties.identity)
+
+    attributes = _find_stored_attributes(services, request, properties)
+    if attributes is None:
+        stack = ManagedStack(services, properties.settings_prefix)
+        attributes = _build_and_store_launch_attributes(stack, request, properties)
+    return _truncate_user_data_to_fit_response(request, attributes)
+
+
+def _find_stored_attributes(
+    services: Services, request: Request, properties: MemberProperties
+) -> Attributes | None:
+    """Return the attributes of a member whose instance exists, or None if the member is new.
+
+    CloudFormation would restart or replace an instance that gets other attributes. This therefore raises Missing if
+    they were deleted, and NameCannotChange if the event asks for another name.
+    """
+    identity, previous = properties.identity, request.previous_identity
+    record = services.state_store.read_member_record(identity)
     if record and _should_reuse_stored_response(record, request):
-        # Records of release 0.2 lack RootDevice.
-        return _truncate_user_data_to_fit_response(
-            request, {"RootDevice": DEFAULT_ROOT_DEVICE, **dict(record.response)}
-        )
-    stack = ManagedStack(services, properties.settings_prefix)
-    state = stack.state
-    is_existing_member = properties.identity in {previous, *(managed.identity for managed in state.members)}
-    if request.action == "Update" and is_existing_member and not (record and record.response):
-        # Different UserData would restart the instance.
-        raise Missing(get_member_record_key(properties.identity))
-    return _truncate_user_data_to_fit_response(
-        request, _build_and_store_launch_attributes(stack, request, properties)
+        return _get_attributes(record)
+
+    state = ManagedStack(services, properties.settings_prefix).state
+    is_known = identity in {previous, *(managed.identity for managed in state.members)}
+    if request.action == "Update" and is_known and not (record and record.response):
+        raise Missing(get_member_record_key(identity))
+
+    # The resource may have got another logical ID, so the address tells whether the instance exists.
+    running = _find_running_member(services, state, identity.address)
+    # Release 0.16 has accepted new names, which the stored state does not show.
+    if record and record.response and running and (running == identity or request.action == "Create"):
+        return _get_attributes(record)
+    if running == identity:
+        raise Missing(get_member_record_key(identity))
+
+    keeps_address = request.action == "Update" and previous and previous.address == identity.address
+    current = previous if keeps_address else running
+    if current:
+        raise _build_name_error(current, identity)
+    return None
+
+
+def _get_attributes(record: MemberRecord) -> Attributes:
+    """Return the attributes in a member's record. Those of release 0.2 lack RootDevice."""
+    return {"RootDevice": DEFAULT_ROOT_DEVICE, **dict(record.response)}
+
+
+def _find_running_member(services: Services, state: State, address: str) -> Identity | None:
+    """Return the stack's member at this address, unless EC2 shows its instance as terminated."""
+    for managed in state.members:
+        if managed.identity.address == address and not _is_terminated(services, managed.instance):
+            return managed.identity
+    return None
+
+
+def _is_terminated(services: Services, instance: str) -> bool:
+    """Return whether EC2 shows an instance as terminated. A failed lookup must not block a rollback."""
+    if not instance:  # Release 0.2 has not recorded every instance.
+        return False
+    try:
+        return services.instances.get_state_and_scheduled_stop(instance).state == TERMINATED
+    except (Refused, Retryable) as reason:
+        logger.warning("%s", reason)
+        return False
+
+
+def _build_name_error(current: Identity, requested: Identity) -> NameCannotChange:
+    """Return the refusal of another name for an instance, which reads its name only at its first boot."""
+    if current.cluster != requested.cluster:
+        return NameCannotChange("ClusterName cannot be changed", f"set it to {current.cluster} again")
+    return NameCannotChange(
+        f"the member {current.name} cannot get the name {requested.name} while it keeps its address",
+        f"set its name to {current.name} again, or also give it a new address, as the other Colour of member.yaml"
+        f" does. See {EDITS_PAGE}",
     )
 
 
@@ -121,7 +186,8 @@ def _build_and_store_launch_attributes(
     This also copies etcd's release archive into the bucket if the instance needs it. Raises Refused if the member's
     etcd version conflicts with the cluster's.
     """
-    services, state = stack.services, stack.state
+    services = stack.services
+    state = ignore_cluster_if_gone(services, stack.state)
     if request.action == "Update" and state.cluster_id and not state.reconciled_member_lists:
         raise Refused(
             "an update to another release cannot replace members",

@@ -17,6 +17,7 @@ import pytest
 from etcd_resize.model.membership import Identity, build_client_url, build_peer_url
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
+from tests.support.fakes.stacks.template_edits import DELETION, ROLLBACK_CLEANUP, TemplateEditor
 from tests.support.processes.addresses import find_free_port
 from tests.support.processes.etcd import (
     EtcdProcess,
@@ -94,6 +95,26 @@ def join(etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[CreateSta
 def wait_for_voter_names(old: ExistingMember) -> list[str]:
     """Wait until two voters are healthy, and return their sorted names."""
     return sorted(member.name for member in wait_for_healthy_cluster([old.client_url], 2).voters)
+
+
+@pytest.mark.ci
+def test_member_stays_after_a_rename_of_its_cluster_and_leaves_with_the_stack(
+    start: StartMember, join: CreateStack
+) -> None:
+    old = start()
+    stack = join(old)
+    stack.resize(1)
+    editor = TemplateEditor(stack)
+
+    refusal = editor.create_cluster("Renamed")
+    assert "keep the logical ID Cluster" in refusal.reason
+    assert editor.delete_cluster("Renamed", ROLLBACK_CLEANUP, refusal.physical_id).succeeded
+    assert wait_for_voter_names(old) == ["etcd-1", "old"]
+    assert stack.list_termination_protected_members() == ["etcd-1"]
+
+    deletion = editor.delete_cluster("Cluster", DELETION)
+    assert deletion.succeeded, deletion.reason
+    assert [member.name for member in wait_for_healthy_cluster([old.client_url], 1).members] == ["old"]
 
 
 def test_localhost_peer_url_is_refused_and_the_suggested_command_fixes_it(

@@ -12,11 +12,11 @@ from etcd_resize.planning.admission import check_not_superseded
 
 
 def lock_and_read_stored_settings(
-    services: Services, request: Request
+    services: Services, request: Request, *, is_rename: bool = False
 ) -> tuple[StoredSettings | None, LockRecord]:
     """Acquire the lock on the stack's settings in S3, and return the previous settings and the lock.
 
-    The previous settings are None unless the event is an Update of a stack that has stored settings.
+    The previous settings are None unless the stack has stored some, and the event is an Update or ``is_rename``.
 
     CloudFormation sends the event of a rollback while the function of the cancelled update may still be running.
     The lock is therefore written first, so that the older event can no longer write. Raises Overtaken if this event
@@ -30,7 +30,7 @@ def lock_and_read_stored_settings(
         lock = build_next_lock_record(stored.lock, request, services.clock.time())
         stored = replace(stored, lock=lock)
         if services.state_store.write_settings(request.prefix, stored):
-            return stored if request.action == "Update" else None, lock
+            return stored if request.action == "Update" or is_rename else None, lock
 
 
 def write_settings_if_lock_held(
