@@ -272,3 +272,52 @@ def test_diverged_member_is_stopped_after_ordinary_work(cluster: SweptCluster) -
     confirm_late(cluster.account, REPAIR, lambda: work_as_usual(cluster.world))
 
     assert not get_host(cluster.world, 3).runs_etcd
+
+
+# --- The stored state, abandoned instances and the certificates ---
+
+
+def test_settings_that_are_back_are_not_overwritten(cluster: SweptCluster) -> None:
+    objects, key = cluster.account.s3.store.objects, f"{events.STATE_PREFIX}/settings.json"
+    settings = objects.pop(key)
+
+    refusal = read_late_refusal(
+        cluster.account, REPAIR, lambda: objects.update({key: settings}), "settings.json"
+    )
+
+    assert "that any of the listed repairs is needed" in refusal
+
+
+@pytest.fixture
+def unfenced(cluster: SweptCluster) -> SweptCluster:
+    """Return a cluster whose restore has left etcd-5 running, in a zone that works again."""
+    world = situations.break_hosts(
+        cluster.world, 5, is_in_failed_zone=True, is_firewalled=True, has_crashed=True
+    )
+    cluster.account.run(f"etcd-resize restore {world.bucket.snapshots[0]} --yes")
+    situations.break_hosts(world, 5, is_in_failed_zone=False)
+    cluster.account.ec2.impaired_zones.clear()
+    world.clock.sleep(86400)  # The command remembers the failed stop for a while.
+    return cluster
+
+
+def test_abandoned_instance_that_is_off_needs_no_stop(unfenced: SweptCluster) -> None:
+    def power_off() -> None:
+        unfenced.world.set_power(get_instance(unfenced.world, 5), is_powered=False)
+
+    assert "that an abandoned instance is running" in read_late_refusal(unfenced.account, REPAIR, power_off)
+
+
+def test_abandoned_instance_is_stopped_after_ordinary_work(unfenced: SweptCluster) -> None:
+    confirm_late(unfenced.account, REPAIR, lambda: work_as_usual(unfenced.world))
+
+    assert not get_host(unfenced.world, 5).is_powered
+
+
+def test_renewal_that_has_succeeded_meanwhile_is_not_retried(cluster: SweptCluster) -> None:
+    alarms = cluster.account.cloudwatch.alarms
+    alarms["etcd-Watch-ProviderErrorsAlarm"] = "ALARM"
+
+    refusal = read_late_refusal(cluster.account, REPAIR, alarms.clear, "retry the failed renewal")
+
+    assert "that any of the listed repairs is needed" in refusal
