@@ -55,7 +55,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     replacement_parameters = replacement.build_replacement_parameters(
         account, require_updatable(stack), member_names
     )
-    changer = build_changer_with_role(account, name, arguments)
+    changer = build_changer_with_role(account, stack, arguments)
     check_no_data_is_discarded(changer, stack)
     member_list = ", ".join(member_names) or "all members"
     plan = f"{name}: {member_list} will be replaced. New instances boot and join, then the old ones leave."

@@ -42,7 +42,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     current_size = stack.parameters.size
     if arguments.size > current_size:
         _require_healthy_voters(account, stack)
-    changer = build_changer_with_role(account, name, arguments)
+    changer = build_changer_with_role(account, stack, arguments)
     if arguments.size < current_size:
         check_no_data_is_discarded(changer, stack)
     description = summary.describe_resize(current_size, arguments.size)

@@ -5,16 +5,13 @@ from __future__ import annotations
 import argparse
 import os
 
-from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize.planning.recovery.prefix_restore import check_prefix
 from etcd_resize_cli.cloud.cloudformation.stacks import (
-    Stack,
-    find_stack,
+    find_project_stack,
     require_operable,
-    require_project_stack,
 )
 from etcd_resize_cli.cloud.s3.snapshots import check_snapshot_format, try_list_last_snapshots
 from etcd_resize_cli.cloud.session.account import Account
@@ -96,7 +93,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         )
         return 0
 
-    stack = _find_project_stack(account, name)
+    stack = find_project_stack(account, name)
     if stack and stack.was_created:
         snapshot_copies.require_single_snapshot_uri(arguments.snapshot, name)
         if arguments.words:
@@ -159,14 +156,6 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     for line in client_steps:
         changer.echo(line)
     return 0
-
-
-def _find_project_stack(account: Account, name: str) -> Stack | None:
-    """Return the stack, or None if it has no template yet. Raise CommandError if it has one of the user."""
-    stack = find_stack(account, name)
-    if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
-        return None
-    return require_project_stack(account, stack)
 
 
 def _replace_lost_members(recovery: Recovery, lost_members: LostMembers) -> None:

@@ -95,14 +95,17 @@ def build_stack_changer(account: Account, name: str, arguments: argparse.Namespa
     )
 
 
-def build_changer_with_role(account: Account, name: str, arguments: argparse.Namespace) -> StackChanger:
+def build_changer_with_role(account: Account, stack: Stack, arguments: argparse.Namespace) -> StackChanger:
     """Build a ``StackChanger`` from the command line options, with the service role that the update should use.
 
     Raise CommandError if that role is too old for the stack's release.
     """
-    return service_roles.choose_service_role_and_prepare_stack(build_stack_changer(account, name, arguments))[
-        0
-    ]
+    changer = build_stack_changer(account, stack.name, arguments)
+    if stack.kind.is_foreign:  # The project's roles are made for the project's templates.
+        return changer
+
+    changer, _ = service_roles.choose_service_role_and_prepare_stack(changer)
+    return changer
 
 
 def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:

@@ -38,7 +38,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Upgrade etcd, with one stack update for each minor version between the current and the target version."""
     stack = require_updatable(get_cluster_stack(account, name))
     upgrade_checks.check_no_custom_etcd_source(stack)
-    changer = build_changer_with_role(account, name, arguments)
+    changer = build_changer_with_role(account, stack, arguments)
     current = stack.get_output("EtcdVersion")
     upgrade_path = versions.plan_upgrade_steps(
         current, arguments.versions or [upgrade_checks.find_newest_patch_release(current)]

@@ -36,6 +36,7 @@ OPTIONS = f"--stack prod {AWS_OPTIONS}"
         f"Next: aws ec2 authorize-security-group-ingress {AWS_OPTIONS} && etcd-resize {{options}}status",
         "run etcd-resize help runbook, etcd-resize user-data, or aws login",
         "etcdctl user add etcd-resize --no-password; this release of etcd-resize has; role/etcd-resize user",
+        "add $(etcd-resize {options}vpc --zones) to the parameters",
         "This installs them on the client's machine: json=$(aws secretsmanager get-secret-value)",
     ],
 )

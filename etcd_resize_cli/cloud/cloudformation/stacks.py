@@ -283,6 +283,14 @@ def get_project_stack(account: Account, name: str) -> Stack:
     return require_project_stack(account, get_stack(account, name))
 
 
+def find_project_stack(account: Account, name: str) -> Stack | None:
+    """Return the stack, or None if it does not exist or has only a change set. Raise CommandError if it is foreign."""
+    stack = find_stack(account, name)
+    if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
+        return None
+    return require_project_stack(account, stack)
+
+
 def get_stack(account: Account, name: str) -> Stack:
     """Return a stack, whether or not it is a cluster. Raise CommandError if it does not exist."""
     stack = find_stack(account, name)

@@ -51,3 +51,23 @@ def describe_added_resources(account: Account, stack: Stack) -> str:
                 f"{stack.name} has resources that the project's templates do not declare: {', '.join(added)}"
             )
     return ""
+
+
+def warn_about_deleted_resources(account: Account, stack: Stack) -> None:
+    """Warn that the deletion of a stack reaches the user's resources, or leaves its parent without a cluster."""
+    warnings = []
+    if stack.kind == StackKind.OWN_TEMPLATE:
+        warnings.append(
+            f"{stack.name} has a template of your own. This deletes all of it, and not only the cluster"
+        )
+    elif added := describe_added_resources(account, stack):
+        warnings.append(f"{added}. This deletes them, too")
+
+    if stack.root_id:
+        warnings.append(
+            f"{stack.name} is nested in {stack.parent_name}, whose updates may fail until you remove the nested stack"
+            " from its template"
+        )
+
+    for warning in warnings:
+        print(f"Warning: {warning}.", file=sys.stderr)

@@ -29,8 +29,7 @@ from etcd_resize_cli.access.keys import KEY_FILE
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     describe_missing_stack,
-    find_stack,
-    require_project_stack,
+    find_project_stack,
 )
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
@@ -53,12 +52,12 @@ def restore_prefix(
     needs_confirmation: bool,
 ) -> None:
     """Show how a snapshot differs from the cluster under a prefix, and restore the keys after confirmation."""
-    stack = find_stack(account, name)
+    stack = find_project_stack(account, name)
     if stack is None or not stack.was_created:
         raise CommandError(
             f"{describe_missing_stack(account, name)}. The option --prefix restores keys only into a running cluster"
         )
-    require_project_stack(account, stack)
+
     try:
         run = PrefixRestoreRun(account, stack, console, snapshot, prefix, overwrite=overwrite)
         plan, obstacle = run.compare_keys()

@@ -67,7 +67,7 @@ def function(account: FakeAccount, monkeypatch: pytest.MonkeyPatch) -> ScriptedF
     for key in ("monday.db", "etcd/client/restore-proof"):
         account.s3.add_object("bucket", key, key.encode())
     monkeypatch.setattr(
-        restore_command, "find_stack", lambda *_: pytest.fail("this has become a full restore")
+        restore_command, "find_project_stack", lambda *_: pytest.fail("this has become a full restore")
     )
     return scripted
 

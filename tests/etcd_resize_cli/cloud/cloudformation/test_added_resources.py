@@ -1,0 +1,75 @@
+"""Test that the resources of each release count as the project's, and all others as the user's."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from functools import cache
+from typing import Any
+
+import pytest
+
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.cloudformation.added_resources import (
+    NESTED_TEMPLATE_PATTERNS,
+    RETIRED_RESOURCES,
+    is_declared,
+)
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, classify_template
+from etcd_resize_cli.cloud.cloudformation.stacks import parse_template_body
+from scripts.interface.files import get_archive_version, list_release_archives, read_archive_files
+from scripts.release import read_version
+from tests.support.checkout.sam_transform import transform_templates
+
+TEMPLATE_NAMES = ("template.yaml", *NESTED_TEMPLATE_PATTERNS)
+
+
+@cache
+def read_released_templates() -> list[tuple[str, str, dict[str, Any]]]:
+    """Return the release, the name and the content of each template of each release, the oldest first."""
+    return [
+        (get_archive_version(archive), name, parse_template_body(text))
+        for archive in list_release_archives()
+        for name, text in read_archive_files(archive).items()
+        if name in TEMPLATE_NAMES
+    ]
+
+
+def test_each_release_is_recognized_with_its_resources_and_its_nested_stacks() -> None:
+    for release, name, template in read_released_templates():
+        assert (classify_template(template) == StackKind.PROJECT) == (name == "template.yaml"), release
+
+        for logical_id, resource in template["Resources"].items():
+            assert is_declared(logical_id, name, release), (release, name)
+            if resource["Type"] == STACK_RESOURCE_TYPE:
+                assert NESTED_TEMPLATE_PATTERNS[resource["Properties"]["TemplateURL"]].fullmatch(logical_id)
+
+
+@pytest.mark.integration
+@pytest.mark.ci
+def test_retired_resources_are_exactly_those_that_sam_generates_only_for_earlier_releases() -> None:
+    current = [(read_version(), name, dict(release_files.load_template(name))) for name in TEMPLATE_NAMES]
+    templates = [*read_released_templates(), *current]
+    processed_templates = transform_templates([template for _, _, template in templates])
+
+    last_releases: dict[tuple[str, str], str] = {}
+    for (release, name, _), processed in zip(templates, processed_templates, strict=True):
+        assert (classify_template(processed) == StackKind.PROJECT) == (name == "template.yaml"), release
+        for logical_id in processed["Resources"]:
+            if not is_declared(logical_id, name, "99.0.0"):
+                last_releases[name, logical_id] = release
+
+    retired: dict[str, dict[str, tuple[str, ...]]] = defaultdict(dict)
+    for (name, logical_id), release in sorted(last_releases.items()):
+        retired[name][release] = (*retired[name].get(release, ()), logical_id)
+    assert retired == RETIRED_RESOURCES, (
+        "list the resources that the templates no longer have in RETIRED_RESOURCES"
+    )
+
+
+@pytest.mark.parametrize(
+    "logical_id",
+    ["Orders", "ProviderAlarm", "ProviderNightly", "SnapshotsCopy", "Member8", "Dashboard", "S3Endpoint"],
+)
+def test_resource_with_a_similar_or_a_retired_name_belongs_to_the_user(logical_id: str) -> None:
+    assert not is_declared(logical_id, "template.yaml", "0.16.0")

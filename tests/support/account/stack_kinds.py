@@ -1,0 +1,108 @@
+"""Arrange the stack ``etcd`` as each kind of stack that a user can name."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable
+from typing import Any
+
+from playground.host.tools import ROOT
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services.stacks import STACK_TYPE, ResourceRecord, StackRecord
+from tests.support.account.services.vpc import NETWORK_PARAMETERS
+from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.checkout.templates import TEMPLATE, load_template
+from tests.support.fakes.recovery.recovery_steps import create_stack
+
+TOPIC_TYPE = "AWS::SNS::Topic"
+PARENT_ID = "arn:aws:cloudformation:eu-west-1:123456789012:stack/platform/1"
+NESTED_NAME = "etcd-Etcd-ABCDEF"
+LENDER_FUNCTION = "arn:aws:lambda:eu-west-1:123456789012:function:lender-etcd-resize"
+OWN_TEMPLATE = load_template(ROOT / "examples/one-more-member.yaml")
+PARENT_TEMPLATE = load_template(ROOT / "examples/vpc.yaml")
+
+
+def create_project_stack() -> SimulatedCluster:
+    """Return a running cluster of template.yaml."""
+    cluster = SimulatedCluster(create_stack(1))
+    cluster.account.refresh_service("cloudformation")
+    return cluster
+
+
+def create_edited_stack() -> SimulatedCluster:
+    """Return a running cluster whose template.yaml has got the user's topic."""
+    cluster = create_project_stack()
+    add_resource(cluster.stack, "Orders", TOPIC_TYPE)
+    return cluster
+
+
+def create_nested_stack() -> SimulatedCluster:
+    """Return a running cluster that is nested in the stack ``platform``."""
+    cluster = create_project_stack()
+    cluster.stack.details |= {"RootId": PARENT_ID, "ParentId": PARENT_ID}
+    return cluster
+
+
+def add_resource(stack: StackRecord, logical_id: str, resource_type: str) -> None:
+    """Add a resource to a stack and to its template."""
+    resources = {**stack.template["Resources"], logical_id: {"Type": resource_type}}
+    stack.template = {**stack.template, "Resources": resources}
+    stack.resources[logical_id] = ResourceRecord(resource_type, logical_id.lower())
+
+
+def add_parent_stack(account: FakeAccount) -> StackRecord:
+    """Add a stack of examples/vpc.yaml, and the cluster's stack that it nests."""
+    parent = account.cloudformation.add_stack(parameters={"ClusterSize": "3"}, template=PARENT_TEMPLATE)
+    nested = account.cloudformation.add_stack(
+        NESTED_NAME,
+        parameters={"ClusterSize": "3"},
+        template=TEMPLATE,
+        details={"RootId": parent.id, "ParentId": parent.id},
+    )
+    parent.resources["Etcd"] = ResourceRecord(STACK_TYPE, nested.id)
+    return parent
+
+
+def add_own_template_stack(account: FakeAccount) -> StackRecord:
+    """Add a stack of examples/one-more-member.yaml, which also has the user's topic."""
+    stack = account.cloudformation.add_stack(
+        parameters={"Provider": LENDER_FUNCTION, "ClientEndpoints": "https://10.0.0.1:2379"},
+        outputs={"MemberList": "etcd-1, etcd"},
+        resources={"Cluster": ResourceRecord("Custom::EtcdCluster", "etcd/cluster")},
+        template=OWN_TEMPLATE,
+    )
+    add_resource(stack, "Orders", TOPIC_TYPE)
+    return stack
+
+
+def add_lookalike_stack(account: FakeAccount) -> StackRecord:
+    """Add an own template that has the project's metadata and parameters, and a function of the user."""
+    stack = add_own_template_stack(account)
+    template: dict[str, Any] = copy.deepcopy(dict(stack.template))
+    template["Metadata"] = TEMPLATE["Metadata"]
+    template["Resources"]["Cluster"]["Properties"]["ServiceToken"] = LENDER_FUNCTION
+    del template["Parameters"]["Provider"]
+    del stack.parameters["Provider"]
+
+    stack.parameters |= {"ClusterSize": "1", "Tls": "off", **NETWORK_PARAMETERS}
+    template["Parameters"] |= {name: {"Type": "String"} for name in stack.parameters}
+    stack.outputs["ClientEndpoints"] = "http://10.0.0.1:2379"
+    stack.template = template
+    add_resource(stack, "Provider", "AWS::Lambda::Function")
+    account.lambda_.functions["provider"] = dict
+    return stack
+
+
+def add_unrelated_stack(account: FakeAccount) -> StackRecord:
+    """Add a stack that has only the user's topic."""
+    stack = account.cloudformation.add_stack(outputs={"Topic": "orders"}, template={"Resources": {}})
+    add_resource(stack, "Orders", TOPIC_TYPE)
+    return stack
+
+
+FOREIGN_STACKS: dict[str, Callable[[FakeAccount], StackRecord]] = {
+    "parent": add_parent_stack,
+    "own template": add_own_template_stack,
+    "lookalike": add_lookalike_stack,
+    "unrelated": add_unrelated_stack,
+}
