@@ -9,14 +9,17 @@ from functools import partial
 from typing import TypeVar
 
 from etcd_resize.aws import call_with_retries
-from etcd_resize.engine.deletion.protection import DeletionBlocked, protect_instances
+from etcd_resize.engine.deletion.disks import DiskSaver
+from etcd_resize.engine.deletion.protection import DeletionBlocked, SavedData, protect_instances
 from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.recovery.failed_calls import is_outage
 from etcd_resize.engine.recovery.snapshot_validation import (
     describe_snapshot_as_source,
     replace_origin_if_unreadable,
 )
 from etcd_resize.engine.snapshots import take_snapshot
-from etcd_resize.errors import Problem, Refused, Retryable
+from etcd_resize.errors import Problem, Refused, Retryable, Unreached, UnusableSource
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.maintenance.observation import add_comparison_and_history, observe_members
 from etcd_resize.maintenance.report.document import build_document
@@ -27,12 +30,14 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, TakeSnapshot
 from etcd_resize.model.recovery import snapshot_names
-from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.model.recovery.preview import UNLISTED_SNAPSHOTS, RecoverySource
 from etcd_resize.planning.deletion.last_snapshot import (
-    DeletionEvidence,
+    DeletionPlan,
+    Upload,
     list_snapshot_candidates,
     plan_deletion,
 )
+from etcd_resize.planning.deletion.stakes import DeletionEvidence, collect_earlier_releases
 from etcd_resize.planning.health.assessment import Quorum, assess_cluster
 from etcd_resize.planning.health.startup import START_GRACE_SECONDS, find_pending_start
 from etcd_resize.planning.recovery.data_loss import record_failure
@@ -43,7 +48,9 @@ from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_s
 QUORUM_TIMEOUT_SECONDS = 120.0
 """How long a deletion waits for members that may be booting, or electing a leader."""
 FALLBACK_SECONDS = 180.0
-"""The time that a deletion keeps for saving older data and for its refusal, while it repeats a failed call."""
+"""The time that a deletion keeps for saving other data and for its refusal, while it waits for the newest data."""
+SILENCE_TIMEOUT_SECONDS = 30.0
+"""How long a deletion keeps observing before it refuses, because a member may have missed just one request."""
 POLL_INTERVAL_SECONDS = 5.0
 
 _T = TypeVar("_T")
@@ -63,43 +70,95 @@ class LastSnapshotSaver:
         self._failures: list[RecoverySource] = []
         self._saved: list[RecoverySource] = []
         self._seen_revisions: dict[str, int] = {}
+        self._disks = DiskSaver(executor.stack, executor.deadline)
+        self._is_forced = self._read_is_forced()
+        """Whether the user has given up what cannot be saved at once, so that nothing is waited for."""
+        self._protected: set[str] = set()
+        self._quorum_deadline: float | None = None
+        self._silence_deadline: float | None = None
+        self._has_final_snapshot = False
+        self._has_failed_call = False
+        """Whether a call to AWS has kept data from being saved since the failures were last forgotten."""
 
-    def save_data(self) -> set[str]:
-        """Save the newest data within reach, and return the instances that were protected in the meantime.
+    def save_data(self) -> SavedData:
+        """Save the data, and return the gate's verdict about the instances.
 
         Raises Refused or Retryable if the members must not be terminated. The cluster is observed again after each
-        step without a quorum, because the members may have begun to serve.
+        step but the last snapshot, because the members may have begun to serve.
         """
-        clock, protected, wait_until = self._services.clock, set[str](), None
-        for view, evidence in self._iter_observations():
+        observations = self._iter_observations()
+        while True:
+            view, evidence = next(observations)
             plan = plan_deletion(evidence)
             self._stack.lock.check_held()
-            if plan.waits_for_quorum:
-                if wait_until is None:
-                    logger.info("%s%s", PLAN_LOG_PREFIX, plan)
-                    protected = protect_instances(self._stack, self._state.members)
-                    wait_until = min(clock.monotonic() + QUORUM_TIMEOUT_SECONDS, self._executor.deadline)
-                if find_pending_start(evidence.assessment):
-                    # The snapshot must still fit into this invocation.
-                    latest = self._executor.deadline - SNAPSHOT_TIMEOUT_SECONDS
-                    wait_until = max(wait_until, min(clock.monotonic() + START_GRACE_SECONDS, latest))
-                if clock.monotonic() < wait_until:
-                    logger.info("%sthe last snapshot needs a quorum", WAIT_LOG_PREFIX)
-                    clock.sleep(POLL_INTERVAL_SECONDS)
-                    continue
+            if plan.waits_for_quorum and self._wait_for_quorum(plan, evidence):
+                continue
+
             logger.info("%s%s", PLAN_LOG_PREFIX, replace(plan, waits_for_quorum=False))
-            if plan.repeats_failed_calls and clock.monotonic() < self._executor.deadline - FALLBACK_SECONDS:
-                self._failures = [failure for failure in self._failures if not failure.is_unexamined]
-                clock.sleep(POLL_INTERVAL_SECONDS)
-            elif plan.source:
+            if plan.source:
                 self._try_to_save(plan.source, view)
-            elif view and plan.takes_final_snapshot and not self._try_to_take_final_snapshot(view):
-                clock.sleep(POLL_INTERVAL_SECONDS)
+            elif plan.uploads:
+                self._try_to_upload(plan.uploads[0])
+            elif view and plan.takes_final_snapshot and not self._ensure_final_snapshot(view, plan, evidence):
+                self._services.clock.sleep(POLL_INTERVAL_SECONDS)
+            elif plan.refusal and self._should_try_again(plan.refusal, evidence):
+                self._forget_failures()
+                self._services.clock.sleep(POLL_INTERVAL_SECONDS)
             elif plan.refusal:
                 raise self._build_error(plan.refusal)
             else:
-                break
-        return protected
+                return SavedData(plan.verdict, self._protected)
+
+    def _read_is_forced(self) -> bool:
+        try:
+            record = self._services.state_store.read_forced_deletion(self._stack.prefix)
+        except Refused as error:
+            logger.warning("%s", error)
+            return False
+        return record.applies_to(self._state.stack_id, self._services.clock.time())
+
+    def _wait_for_quorum(self, plan: DeletionPlan, evidence: DeletionEvidence) -> bool:
+        """Protect the instances, and sleep for a moment. Return False if the time for a quorum is up."""
+        clock = self._services.clock
+        if self._quorum_deadline is None:
+            logger.info("%s%s", PLAN_LOG_PREFIX, plan)
+            self._protected = protect_instances(self._stack, self._state.members)
+            self._quorum_deadline = min(clock.monotonic() + QUORUM_TIMEOUT_SECONDS, self._executor.deadline)
+
+        if find_pending_start(evidence.assessment):
+            # The snapshot must still fit into this invocation.
+            latest = self._executor.deadline - SNAPSHOT_TIMEOUT_SECONDS
+            extended = min(clock.monotonic() + START_GRACE_SECONDS, latest)
+            self._quorum_deadline = max(self._quorum_deadline, extended)
+
+        if self._is_forced or clock.monotonic() >= self._quorum_deadline:
+            return False
+        logger.info("%sthe last snapshot needs a quorum", WAIT_LOG_PREFIX)
+        clock.sleep(POLL_INTERVAL_SECONDS)
+        return True
+
+    def _should_try_again(self, refusal: Problem, evidence: DeletionEvidence) -> bool:
+        """Return whether a refusal may still pass. It is worth the wait, because the functions are gone afterwards."""
+        now = self._services.clock.monotonic()
+        if self._is_forced or now >= self._executor.deadline - FALLBACK_SECONDS:
+            return False
+
+        has_unread_snapshot = any(
+            snapshot.problem and not snapshot.is_damaged for snapshot in evidence.snapshots
+        )
+        has_failed_call = self._has_failed_call or self._disks.has_met_outage or has_unread_snapshot
+        if refusal.kind == "starting" or (has_failed_call and refusal.kind in {"snapshot", "split"}):
+            return True
+
+        if self._silence_deadline is None:
+            self._silence_deadline = now + SILENCE_TIMEOUT_SECONDS
+        return refusal.kind in {"snapshot", "split", "quorum", "unknown"} and now < self._silence_deadline
+
+    def _forget_failures(self) -> None:
+        """Let each source be tried again, unless it is damaged."""
+        self._failures = [failure for failure in self._failures if failure.is_damaged]
+        self._disks.forget_failures()
+        self._has_failed_call = False
 
     def _iter_observations(self) -> Iterator[tuple[ClusterView | None, DeletionEvidence]]:
         """Yield observations without end. Once the proxy function has answered, its brief outages are tolerated."""
@@ -109,9 +168,8 @@ class LastSnapshotSaver:
 
     def _retry(self, call: Callable[[], _T], *errors: type[Exception]) -> _T:
         """Return the result of a call, and repeat it for a short while after one of these errors."""
-        return call_with_retries(
-            call, errors, HEALTH_TIMEOUT_SECONDS, POLL_INTERVAL_SECONDS, self._services.clock
-        )
+        timeout = 0.0 if self._is_forced else HEALTH_TIMEOUT_SECONDS
+        return call_with_retries(call, errors, timeout, POLL_INTERVAL_SECONDS, self._services.clock)
 
     def _observe(self) -> tuple[ClusterView | None, DeletionEvidence]:
         """Assess the cluster as ``etcd-resize status`` does. Without a quorum, also look for other data to save."""
@@ -121,12 +179,24 @@ class LastSnapshotSaver:
             evidence = DeletionEvidence(assess_cluster(report, self._describe_instances()))
         except Refused as error:
             evidence = DeletionEvidence(assess_cluster(report), ec2_problem=error.problem.text)
+
+        was_examined = observed.view or observed.foreign_view or observed.no_member_responds
+        problem = observed.unknown.get(Topic.HISTORY, "") if was_examined else str(observed.problem)
+        if evidence.assessment.quorum != Quorum.LOST:
+            self._disks.forget_files_of_cluster()
+        evidence = replace(
+            evidence,
+            observation_problem=problem,
+            disks=self._disks.readings,
+            earlier_releases=collect_earlier_releases(self._state),
+        )
         if evidence.assessment.quorum == Quorum.PRESENT:
             return observed.view, evidence
+
+        self._has_final_snapshot = False
         self._seen_revisions |= {
             member.address: member.revision for member in report.members if member.revision
         }
-        was_examined = observed.view or observed.foreign_view or observed.no_member_responds
         if not self._snapshots or any(snapshot.problem for snapshot in self._snapshots):
             self._snapshots = self._describe_snapshots()
         return observed.view, replace(
@@ -135,9 +205,6 @@ class LastSnapshotSaver:
             failures=(*self._failures, *(snapshot for snapshot in self._snapshots if snapshot.problem)),
             saved=tuple(self._saved),
             seen_revisions=self._seen_revisions,
-            observation_problem=observed.unknown.get(Topic.HISTORY, "")
-            if was_examined
-            else str(observed.problem),
             destroys_user_data=self._executor.request.verdict.stack_status
             != StackStatus.ROLLBACK_IN_PROGRESS,
         )
@@ -170,7 +237,7 @@ class LastSnapshotSaver:
         try:
             uris = self._services.snapshots.list_snapshot_uris(self._stack.cluster)
         except Refused as error:
-            return (record_failure(RecoverySource(), error),)
+            return (record_failure(RecoverySource(uri=UNLISTED_SNAPSHOTS), error),)
         recovery = backfill_recovery_record(
             get_last_effective_recovery(self._state), uris, self._services.clock.time()
         )
@@ -180,16 +247,36 @@ class LastSnapshotSaver:
             for uri in list_snapshot_candidates(uris, recovery)
         )
 
-    def _try_to_take_final_snapshot(self, view: ClusterView) -> bool:
-        """Take a snapshot of a cluster with a quorum. Return False after a temporary error, if time is left."""
-        loop = self._executor.create_loop(self._stack.connect(self._state))
+    def _ensure_final_snapshot(
+        self, view: ClusterView, plan: DeletionPlan, evidence: DeletionEvidence
+    ) -> bool:
+        """Take a snapshot of a cluster with a quorum. Return False after a temporary error, if time is left.
+
+        While a refusal stands, one snapshot suffices. An accepted deletion needs a new one.
+        """
+        if self._has_final_snapshot and plan.refusal:
+            return True
+
+        has_diverged = bool(evidence.assessment.report.divergences)
+        gateway = (
+            self._connect_to_answering_members(view) if has_diverged else self._stack.connect(self._state)
+        )
+        loop = self._executor.create_loop(gateway)
         try:
             loop.apply_steps([TakeSnapshot(choose_snapshot_source(view), last=True)])
-        except Retryable as error:
+        except (Refused, Retryable) as error:
+            if self._is_forced:  # Without its cause, the error does not make the whole event start again.
+                raise Refused(
+                    f"cannot take the last snapshot: {error.problem.text}", error.problem.remedy
+                ) from None
+            if isinstance(error, Refused):
+                raise
             if self._services.clock.monotonic() + POLL_INTERVAL_SECONDS >= self._executor.deadline:
                 raise error.with_context("cannot take the last snapshot") from error
             logger.warning("the last snapshot is tried again: %s", error)
             return False
+
+        self._has_final_snapshot = True
         return True
 
     def _try_to_save(self, source: RecoverySource, view: ClusterView | None) -> None:
@@ -203,20 +290,32 @@ class LastSnapshotSaver:
             uri = self._retry(save, Refused, Retryable)
         except Refused as error:
             logger.warning("cannot save %s: %s", source.label, error)
-            self._failures.append(record_failure(source, error))
+            is_damaged = not source.member and _proves_damage(error)
+            self._failures.append(replace(record_failure(source, error), is_damaged=is_damaged))
+            self._has_failed_call |= is_outage(error)
         else:
             self._saved.append(source)
             self._executor.last_snapshot_uri = f"{uri} (it may lack the last writes)"
 
+    def _try_to_upload(self, upload: Upload) -> None:
+        """Take the next step towards saving a member's database file, and remember the outcome."""
+        uri = self._disks.try_to_save(upload)
+        if uri and not upload.is_split:
+            self._executor.last_snapshot_uri = f"{uri} (it may lack the last writes)"
+
     def _save_member(self, source: RecoverySource, view: ClusterView) -> str:
         """Take a snapshot of a member that answers without a quorum, and return its URI."""
-        answering = [member for member in view.members if member.health.reachable]
         member = next(
-            member for member in answering if source.uri in {*member.client_urls, *member.peer_urls}
+            member
+            for member in view.members
+            if member.health.reachable and source.uri in {*member.client_urls, *member.peer_urls}
         )
-        # The other addresses may answer for another cluster, which would make the client refuse.
-        gateway = self._stack.connect_to_endpoints(url for other in answering for url in other.client_urls)
-        return take_snapshot(self._stack, gateway, member, last=True)
+        return take_snapshot(self._stack, self._connect_to_answering_members(view), member, last=True)
+
+    def _connect_to_answering_members(self, view: ClusterView) -> Gateway:
+        """Return a gateway without the other addresses. If they answered for another cluster, it would refuse."""
+        answering = [member for member in view.members if member.health.reachable]
+        return self._stack.connect_to_endpoints(url for member in answering for url in member.client_urls)
 
     def _keep_snapshot(self, source: RecoverySource) -> str:
         """Verify and copy a snapshot, unless the bucket already keeps it forever, and return the lasting URI."""
@@ -238,3 +337,10 @@ class LastSnapshotSaver:
             )
         error_type = DeletionBlocked if refusal.kind == "stopped" else Refused
         return error_type(f"cannot take the last snapshot: {refusal.text}", refusal.remedy)
+
+
+def _proves_damage(error: Refused) -> bool:
+    """Return whether the copy of a snapshot has failed because the file is unreadable, or has a wrong checksum."""
+    causes = error.list_causes()
+    has_wrong_checksum = isinstance(causes[-1], Retryable) and not isinstance(causes[-1], Unreached)
+    return has_wrong_checksum or any(isinstance(cause, UnusableSource) for cause in causes)

@@ -34,7 +34,12 @@ class Outage(FakeStack):
         self.instance_ids = [*map(get_entry_instance, self.member_entries)]
 
     def keep_only(self, *revisions: int | None, leader: int = 0) -> None:
-        """Give the first members these revisions, or let them hang for None, and terminate the other instances."""
+        """Give the first members these revisions, and terminate the other instances.
+
+        For None, etcd hangs, and its agent finds older data than any snapshot has.
+        """
+        for instance, revision in zip(self.instance_ids, revisions, strict=False):
+            self.machines[instance].revision = revision or 1
         revision_by_id = {
             member.id: revision for member, revision in zip(self.etcd.members, revisions, strict=False)
         }
@@ -49,6 +54,10 @@ class Outage(FakeStack):
             )
 
         self.etcd.get_health = get_health_with_revision
+
+    def silence_agents(self) -> None:
+        for machine in self.machines.values():
+            machine.is_silent = True
 
     def add_snapshot(
         self, revision: int, age: float = 600, pattern: str = "{time}-r{revision}-etcd-1"
@@ -178,6 +187,7 @@ def test_survivor_that_cannot_be_saved_is_kept_if_it_is_newer(
 ) -> None:
     hourly = world.add_snapshot(hourly_revision)
     world.keep_only(7)
+    world.silence_agents()
     monkeypatch.setattr(Gateway, "copy", Mock(side_effect=Retryable("reset")))
     if hourly_revision < 7:
         world.assert_refused(r"etcd-1 may have newer data than any snapshot \(reset\)")
@@ -186,14 +196,20 @@ def test_survivor_that_cannot_be_saved_is_kept_if_it_is_newer(
     assert world.last_snapshots == [f"last-{hourly}"]
 
 
-def test_survivor_that_serves_only_its_metrics_is_kept(
-    world: Outage, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("has_agent", [False, True])
+def test_survivor_that_serves_only_its_metrics_is_saved_or_kept(
+    world: Outage, monkeypatch: pytest.MonkeyPatch, *, has_agent: bool
 ) -> None:
     """With a password, the functions learn no revision, because a login needs a quorum."""
     world.add_snapshot(9)
-    world.keep_only(7)
+    world.keep_only(10)
     monkeypatch.setattr(Gateway, "examine_with_statuses", Mock(side_effect=Retryable("cannot log in")))
-    world.assert_refused("etcd-1 may have newer data")
+    if has_agent:
+        world.assert_accepted()
+        assert world.last_snapshots[-1].endswith("-r10-etcd-1")
+    else:
+        world.silence_agents()
+        world.assert_refused("etcd-1 may have newer data")
 
 
 @pytest.mark.parametrize("has_discarded_snapshot", [False, True])
@@ -204,6 +220,7 @@ def test_instance_with_the_only_copy_is_kept(world: Outage, *, has_discarded_sna
         recovery = RecoveryRecord(1, started_at=world.clock.time() - 60)
         world.bucket.write_state(events.STATE_PREFIX, replace(state, recovery=recovery), version)
     world.keep_only(None)
+    world.silence_agents()
     world.assert_refused("etcd-1 may have the only copy")
 
 
@@ -232,6 +249,7 @@ def test_diverged_member_is_not_the_source_and_is_kept_until_it_is_saved(
 ) -> None:
     world.keep_only(9, 7)
     world.record_divergence(snapshot)
+    world.silence_agents()
     if snapshot:
         world.assert_accepted()
     else:
@@ -242,6 +260,7 @@ def test_diverged_member_is_not_the_source_and_is_kept_until_it_is_saved(
 def test_quorum_of_a_member_that_has_split_off_does_not_count(world: Outage) -> None:
     world.keep_only(None, None)
     world.etcd.split[world.stack().state.members[0].identity.address] = (123, 99)
+    world.silence_agents()
     world.assert_refused("etcd-1 may have writes that the cluster lacks")
     assert world.last_snapshots == []
 
@@ -284,8 +303,10 @@ def test_stack_that_borrows_the_function_gets_no_command_for_its_owner(world: Ou
 
 
 def test_survivor_that_falls_silent_is_not_forgotten(world: Outage) -> None:
+    """Its last writes are only in its log, so the file that its agent uploads lacks them."""
     world.add_snapshot(5)
     world.keep_only(900)
+    world.machines[world.instance_ids[0]].revision = 899
     crashes_at = world.clock.now + 100
     world.clock.ticks.append(lambda: world.clock.now > crashes_at and world.kill(1))
     world.assert_refused("etcd-1 may have newer data")

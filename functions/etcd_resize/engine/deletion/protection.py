@@ -6,7 +6,7 @@ import logging
 import math
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
@@ -31,12 +31,14 @@ from etcd_resize.errors import (
     Unfinished,
 )
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import (
     ManagedMember,
     State,
 )
+from etcd_resize.planning.access.users import find_root_only_key_ranges
 from etcd_resize.planning.deletion.departure import may_be_shared
 from etcd_resize.planning.deletion.last_snapshot import UNFINISHED_RECOVERY
 from etcd_resize.planning.health.assessment import assess_view
@@ -47,6 +49,16 @@ PROTECTION_RESERVE_SECONDS = 90.0
 _T = TypeVar("_T")
 
 logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class SavedData:
+    """The outcome of saving a cluster's data for its deletion."""
+
+    verdict: DataVerdict
+    """The data gate's permission to terminate the instances."""
+    protected: set[str]
+    """The instances that were protected in the meantime."""
 
 
 class _DeletedByUpdate(Refused):
@@ -214,7 +226,7 @@ def ensure_state_exists_before_deletion(stack: ManagedStack, request: Request) -
     # The names must survive a refusal. A rebuilt state lacks them, and the update from release 0.2 has released them.
     guarded = replace(state, dns_names=state.dns_names or _parse_dns_names(request), dns_names_released=False)
     # The members may have accepted writes since the final snapshot of an earlier deletion.
-    guarded = replace(guarded, deleting=False)
+    guarded = replace(guarded, deleting=False, deletion_verdict=None)
     if guarded != state:
         services.state_store.write_state(request.prefix, guarded, version)
     if state.members:
@@ -264,29 +276,35 @@ def may_have_foreign_members(stack: ManagedStack) -> bool:
     return may_be_shared(assessment, assessment.select(*own_members))
 
 
-def save_data_and_unprotect_instances(executor: StepExecutor, save_data: Callable[[], set[str]]) -> None:
+def save_data_and_unprotect_instances(executor: StepExecutor, save_data: Callable[[], SavedData]) -> None:
     """Save the cluster's data, and turn off termination protection so that the instances can be deleted.
 
-    ``save_data`` returns the instances that it has protected. The deletion is also refused if a recovery is
-    unfinished, or if an update has caused it.
+    ``save_data`` asks the data gate, and raises an error unless that releases every instance. The deletion is also
+    refused if a recovery is unfinished, or if an update has caused it.
     """
-    stack, state, just_protected = executor.stack, executor.stack.state, set[str]()
+    stack = executor.stack
+    state = stack.state
     if state.recovery.unfinished and not state.deleting:
         raise Refused.from_problem(UNFINISHED_RECOVERY)
+
+    # A cluster whose creation has not finished has no data to judge.
+    saved = SavedData(state.deletion_verdict or DataVerdict(), set())
     if state.has_data and not state.deleting:
         try:
-            just_protected = save_data()
+            saved = save_data()
         except (Refused, Retryable) as reason:
             logger.warning("%s", reason)
             _check_not_deleted_by_update(executor)  # No other remedy works for such a stack.
             raise
         _check_not_deleted_by_update(executor)
+
     # A repetition of the whole event would store another last snapshot each time.
-    accept = partial(stack.lock.write_state, replace(stack.state, deleting=True))
-    retry_deletion_step(stack, executor.request, accept, executor.deadline)
+    accepted = replace(stack.state, deleting=True, deletion_verdict=saved.verdict)
+    retry_deletion_step(stack, executor.request, partial(stack.lock.write_state, accepted), executor.deadline)
+
     presumed = {managed.instance for managed in state.members if managed.protected or stack.settings.protect}
     instances = [managed.instance for managed in state.members if managed.instance]
-    lift_protections(executor, instances, presumed | just_protected)
+    lift_protections(executor, instances, presumed | saved.protected)
 
 
 def _check_not_deleted_by_update(executor: StepExecutor) -> None:
@@ -299,6 +317,12 @@ def _check_not_deleted_by_update(executor: StepExecutor) -> None:
     stack, request = executor.stack, executor.request
     if not _owns_provider_function(stack, request):
         return
+    if not request.verdict.stack_status and _is_new_and_unused(stack):
+        logger.warning(
+            "the stack's status is unknown, but its new cluster has no keys that a mistake could destroy"
+        )
+        return
+
     describe = partial(stack.services.stacks.describe, stack.name)
     try:
         status = (
@@ -315,3 +339,19 @@ def _check_not_deleted_by_update(executor: StepExecutor) -> None:
             "the stack got another template, which would delete its cluster",
             f"to get the data back, create a new stack with RestoreFrom={executor.last_snapshot_uri}",
         )
+
+
+def _is_new_and_unused(stack: ManagedStack) -> bool:
+    """Return whether only its Create has come before this Delete, and a quorum shows that no client has stored a key.
+
+    While CloudFormation's API is down, nothing else tells the rollback of a creation from the cleanup of an update.
+    """
+    if len(stack.state.lock.previous_event_ids) > 1:
+        return False
+
+    try:
+        gateway = stack.connect(stack.state)
+        return gateway.view().has_quorum and not any(gateway.first_keys(find_root_only_key_ranges(())))
+    except (Refused, Retryable) as error:
+        logger.warning("cannot check whether the cluster has keys: %s", error)
+        return False

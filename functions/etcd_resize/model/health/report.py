@@ -145,6 +145,9 @@ class MemberFigures:
     """How long etcd has been running, if systemd is still waiting for it to become ready."""
     exits: int | None = None
     """How often etcd has exited since its instance has booted, or since it was last started on purpose."""
+    can_upload: bool | None = None
+    """Whether the agent can upload the database file. The functions of release 0.16 or older do not report this, and
+    do not ask an agent to save its file in a deletion."""
 
     @property
     def has_agent_answered(self) -> bool:

@@ -1,20 +1,31 @@
-"""Decide whether a deletion may terminate the members, and which data it saves first.
+"""Plan which data a deletion saves, and ask the data gate whether it may then terminate the members.
 
 The provider function follows the plan in a Delete event. The command asks for the same plan before it deletes anything.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
 
-from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, Problem
+from etcd_resize.errors import FAILED_DELETION_PAGE, REPAIR_COMMAND, RETRY_LATER_REMEDY, Problem
+from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.preview import RecoverySource
-from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Condition, Quorum, join_names
-from etcd_resize.planning.recovery.data_loss import find_blocking_sources
+from etcd_resize.planning.data_gate import Consent, DataCopy, DataJudgement, KeptData, judge_data
+from etcd_resize.planning.deletion.stakes import (
+    DeletionEvidence,
+    describe_failed_snapshot,
+    describe_member,
+    find_disk_reading,
+    get_instance_id,
+    is_named_corrupt,
+    is_replaying,
+    may_have_diverged,
+)
+from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, join_names
 from etcd_resize.planning.recovery.plans import rank_recovery_sources, select_candidate_snapshots
 from etcd_resize.planning.recovery.snapshot_lineage import Lineage, classify_snapshot
 
@@ -25,30 +36,21 @@ UNFINISHED_RECOVERY = Problem(
     REPAIR_COMMAND,
 )
 _STATUS_COMMAND = "etcd-resize status"
-_RESTORE_QUORUM_REMEDY = "make sure that the functions reach a quorum, and delete the stack again"
+_RESTORE_QUORUM_REMEDY = (
+    f"make sure that the functions reach a quorum, and delete the stack again, or see {FAILED_DELETION_PAGE}"
+)
 
 
 @dataclass(frozen=True)
-class DeletionEvidence:
-    """What is known about a cluster that is about to be deleted, and about the copies of its data."""
+class Upload:
+    """The step in which an agent saves the database file of a member that etcd provides no snapshot of."""
 
-    assessment: Assessment
-    ec2_problem: str = ""
-    """Why the states of the instances are unknown, or empty if the assessment has them."""
-    observation_problem: str = ""
-    """Why the assessment may lack members that answer, or that have diverged."""
-    seen_revisions: Mapping[str, int] = field(default_factory=dict)
-    """The revision that each member has last reported during this deletion, by address."""
-    snapshots: tuple[RecoverySource, ...] = ()
-    """The snapshots that ``list_snapshot_candidates`` has named, newest first."""
-    failures: tuple[RecoverySource, ...] = ()
-    """The members and the snapshots that could not be saved or read, each with its problem."""
-    saved: tuple[RecoverySource, ...] = ()
-    """The data that this deletion has already saved without a quorum, in the order of the revisions."""
-    saves_without_quorum: bool = True
-    """Whether the stack's function saves anything without a quorum. Otherwise, only the snapshots count."""
-    destroys_user_data: bool = True
-    """Whether the deletion destroys users' data. It does not in a failed creation, or in a cluster of another owner."""
+    member: str
+    instance: str
+    revision: int
+    """The revision in the file, or 0 if the agent must read it first. The upload may then prove unnecessary."""
+    is_split: bool
+    """Whether the file must never pass for the cluster's newest data, because it has diverged or is corrupt."""
 
 
 @dataclass(frozen=True)
@@ -56,21 +58,23 @@ class DeletionPlan:
     """The steps of a deletion, in the order of the fields."""
 
     waits_for_quorum: bool = False
+    source: RecoverySource | None = None
+    """Without a quorum, the newest data that a member's etcd or a snapshot has. It may lack acknowledged writes."""
+    uploads: tuple[Upload, ...] = ()
     takes_final_snapshot: bool = False
     """Whether a quorum provides a snapshot, which then has all writes up to that moment."""
-    source: RecoverySource | None = None
-    """The newest data within reach, which is saved instead. It may lack acknowledged writes."""
-    repeats_failed_calls: bool = False
-    """Whether only a failed call keeps newer data from being saved, so that the deletion tries again while it can."""
     refusal: Problem | None = None
     """Why the members must not be terminated, even if the steps above succeed. The suggested command works only while
     the Lambda functions exist."""
+    verdict: DataVerdict = field(default_factory=DataVerdict, compare=False)
+    """The instances whose data may be discarded once the steps above have succeeded."""
 
     def __str__(self) -> str:
         steps = (
             self.waits_for_quorum and "wait for a quorum",
-            self.takes_final_snapshot and "take the last snapshot",
             self.source and f"save {self.source.label}",
+            *(f"save the disk of {upload.member}" for upload in self.uploads),
+            self.takes_final_snapshot and "take the last snapshot",
             self.refusal and f"refuse: {self.refusal}",
         )
         return "delete the cluster: " + ("; ".join(step for step in steps if step) or "done")
@@ -78,31 +82,113 @@ class DeletionPlan:
 
 def plan_deletion(evidence: DeletionEvidence) -> DeletionPlan:
     """Plan what a deletion saves, and decide whether it may then terminate the members."""
-    assessment, report = evidence.assessment, evidence.assessment.report
-    if report.recovering:
+    assessment = evidence.assessment
+    has_quorum = assessment.quorum == Quorum.PRESENT
+    if assessment.report.recovering:
         return DeletionPlan(refusal=UNFINISHED_RECOVERY)
-    if assessment.quorum == Quorum.PRESENT:
-        if denial := next(_find_access_problems(assessment), None):
-            return DeletionPlan(refusal=denial)
-        refusal = find_threat_to_foreign_voters(assessment) if evidence.destroys_user_data else None
-        return DeletionPlan(takes_final_snapshot=True, refusal=refusal)
-    source = _choose_newest_source(evidence)
-    is_data_at_stake = evidence.destroys_user_data and bool(
-        evidence.ec2_problem or _list_own_survivors(assessment)
-    )
-    refusals = [*_find_access_problems(assessment), *_find_stopped_instance_problems(assessment)]
-    kept = source or next(reversed(evidence.saved), None)
-    if is_data_at_stake:
-        refusals += _find_unsaved_data_problems(evidence, kept)
-    if blocking := find_blocking_sources(kept, evidence.failures if evidence.destroys_user_data else ()):
-        text = f"the newest data may not be saved ({blocking[0].problem})"
-        refusals.append(Problem("snapshot", text, blocking[0].remedy or RETRY_LATER_REMEDY))
+
+    refusals = list(_find_access_problems(assessment))
+    if has_quorum and refusals:
+        return DeletionPlan(refusal=refusals[0])
+    if has_quorum and evidence.destroys_user_data and (threat := find_threat_to_foreign_voters(assessment)):
+        refusals.append(threat)
+
+    source = None if has_quorum else _choose_newest_source(evidence)
+    unsaved = _judge_deletion(evidence, source, ()).blocking
+    uploads = _plan_uploads(evidence, unsaved)
+    judgement = _judge_deletion(evidence, source, uploads)
+
+    has_instances = bool(evidence.ec2_problem or _list_own_survivors(assessment))
+    waits_for_quorum = not has_quorum and has_instances and evidence.destroys_user_data
+    blocked = _list_blocked_members(assessment, judgement.blocking)
+    refusals += _find_stopped_instance_problems(blocked)
+    if waits_for_quorum:
+        refusals += _find_doubts(evidence, blocked)
+    refusals += _explain_unsaved_data(evidence, judgement.blocking, has_saved=bool(source or evidence.saved))
+
     return DeletionPlan(
-        is_data_at_stake,
+        waits_for_quorum=waits_for_quorum,
         source=source,
+        uploads=uploads,
+        takes_final_snapshot=has_quorum,
         refusal=next(iter(refusals), None),
-        repeats_failed_calls=bool(blocking),
+        verdict=judgement.verdict,
     )
+
+
+def _judge_deletion(
+    evidence: DeletionEvidence, source: RecoverySource | None, uploads: Sequence[Upload]
+) -> DataJudgement:
+    """Ask the gate about all data that the deletion destroys, as it will be once these steps have succeeded."""
+    assessment = evidence.assessment
+    members = [member for member in assessment.members if member.is_own]
+    copies = [describe_member(evidence, member) for member in members]
+    kept = KeptData(
+        _compute_kept_revision(evidence, source),
+        is_from_quorum=assessment.quorum == Quorum.PRESENT,
+        is_permanent=True,
+    )
+
+    uploading = {upload.instance for upload in uploads}
+    copies = [replace(copy, is_saved=True) if copy.key in uploading else copy for copy in copies]
+    copies += [describe_failed_snapshot(failure) for failure in evidence.failures if not failure.member]
+
+    consent = Consent()
+    if not evidence.destroys_user_data:
+        # A stopped instance shows that somebody has been at work, so the cluster may be in use after all.
+        stopped = {member.instance.id for member in members if member.instance and member.instance.is_stopped}
+        consent = Consent(given_up={copy.key for copy in copies} - stopped)
+
+    return judge_data(copies, kept, consent)
+
+
+def _compute_kept_revision(evidence: DeletionEvidence, source: RecoverySource | None) -> int:
+    """Return the highest revision that the bucket keeps forever, once ``source`` is saved.
+
+    An agent uploads even a damaged file, so the file of an etcd that has failed stands only for its own member.
+    """
+    revisions = [saved.revision for saved in (*evidence.saved, source) if saved]
+    for member in evidence.assessment.members:
+        disk = find_disk_reading(evidence, member)
+        if disk and disk.is_uploaded and not (member.figures.fatal_error or _is_split(evidence, member)):
+            revisions.append(disk.revision)
+
+    return max(revisions, default=0)
+
+
+def _is_split(evidence: DeletionEvidence, member: AssessedMember) -> bool:
+    return may_have_diverged(evidence, member) or is_named_corrupt(evidence.assessment, member)
+
+
+def _plan_uploads(evidence: DeletionEvidence, unsaved: Sequence[DataCopy]) -> tuple[Upload, ...]:
+    """Return an upload for each unsaved member whose agent can do one. Unknown revisions come first, then the highest.
+
+    Each file is tried only once. The file of an etcd that may be serving or replaying its log is no snapshot.
+    """
+    uploads = []
+    for member in _list_blocked_members(evidence.assessment, unsaved):
+        disk = find_disk_reading(evidence, member)
+        was_tried = disk is not None and (disk.is_uploaded or bool(disk.problem))
+        is_at_rest = evidence.are_revisions_final or may_have_diverged(evidence, member)
+        can_upload = member.figures.can_upload and not (member.instance and member.instance.is_stopped)
+        if not can_upload or was_tried or not is_at_rest or is_replaying(evidence, member):
+            continue
+
+        instance_id = get_instance_id(evidence.assessment, member)
+        revision = disk.revision if disk else 0
+        uploads.append(Upload(member.name, instance_id, revision, _is_split(evidence, member)))
+
+    return tuple(sorted(uploads, key=lambda upload: (bool(upload.revision), -upload.revision)))
+
+
+def _list_blocked_members(assessment: Assessment, blocking: Sequence[DataCopy]) -> list[AssessedMember]:
+    """Return the stack's members whose data is among these copies."""
+    keys = {copy.key for copy in blocking}
+    return [
+        member
+        for member in assessment.members
+        if member.is_own and get_instance_id(assessment, member) in keys
+    ]
 
 
 def find_threat_to_foreign_voters(assessment: Assessment) -> Problem | None:
@@ -150,11 +236,12 @@ def _choose_newest_source(evidence: DeletionEvidence) -> RecoverySource | None:
 
     Each source is tried only once, because a member that follows an unseen leader would always be ahead.
     """
-    corrupt_ids = evidence.assessment.report.list_affected_members("corrupt")
     members = [
         RecoverySource(member.name, member.reported.endpoint, member.reported.revision or 0)
         for member in list_comparable_members(evidence.assessment)
-        if evidence.saves_without_quorum and member.reported.has_answered and member.id not in corrupt_ids
+        if evidence.saves_without_quorum
+        and member.reported.has_answered
+        and not is_named_corrupt(evidence.assessment, member)
     ]
     tried_uris = {source.uri for source in (*evidence.failures, *evidence.saved)}
     saved_revision = max((source.revision for source in evidence.saved), default=-1)
@@ -173,11 +260,9 @@ def _find_access_problems(assessment: Assessment) -> Iterator[Problem]:
         yield from (problem for problem in report.findings.problems if problem.kind == "certificate")
 
 
-def _find_stopped_instance_problems(assessment: Assessment) -> Iterator[Problem]:
-    """Yield a problem if instances are stopped, because they may have the newest data."""
-    if stopped := [
-        member.instance for member in assessment.members if member.instance and member.instance.is_stopped
-    ]:
+def _find_stopped_instance_problems(blocked: Sequence[AssessedMember]) -> Iterator[Problem]:
+    """Yield a problem if the instances of unsaved members are stopped."""
+    if stopped := [member.instance for member in blocked if member.instance and member.instance.is_stopped]:
         yield Problem(
             "stopped",
             "stopped instances may have the newest data",
@@ -186,42 +271,48 @@ def _find_stopped_instance_problems(assessment: Assessment) -> Iterator[Problem]
         )
 
 
-def _find_unsaved_data_problems(
-    evidence: DeletionEvidence, saved: RecoverySource | None
-) -> Iterator[Problem]:
-    """Yield each reason why the instances may have data that must not be given up once ``saved`` is in the bucket."""
-    assessment = evidence.assessment
+def _find_doubts(evidence: DeletionEvidence, blocked: Sequence[AssessedMember]) -> Iterator[Problem]:
+    """Yield each reason why the evidence about a cluster without a quorum may be incomplete."""
     if evidence.ec2_problem:
         yield Problem("unknown", f"instances may be stopped: {evidence.ec2_problem}", RETRY_LATER_REMEDY)
     if evidence.observation_problem:
-        yield Problem(
-            "unknown", f"the members' data is unknown: {evidence.observation_problem}", RETRY_LATER_REMEDY
-        )
-    if diverged := assessment.unsaved_members:
-        text = f"{join_names(diverged)} may have writes that the cluster lacks, and no snapshot has them"
-        yield Problem("split", text, "save the data of these members", REPAIR_COMMAND)
-    # A cluster that has elected a leader may only be too slow for the functions.
-    if assessment.quorum == Quorum.UNKNOWN or assessment.report.elected:
+        yield _describe_failed_observation(evidence)
+
+    # A diverged member answers as a cluster of its own, which is the better explanation.
+    if evidence.may_serve_unseen and not any(member.divergence for member in blocked):
         text = "the Lambda functions reach no quorum, but the members may be serving clients"
         yield Problem("quorum", text, _RESTORE_QUORUM_REMEDY, _STATUS_COMMAND)
-    if saved:
-        unsaved = [
-            member for member in list_comparable_members(assessment) if _may_be_newer(member, saved, evidence)
-        ]
-        risk = "may have newer data than any snapshot"
-    else:
-        unsaved = [member for member in _list_own_survivors(assessment) if member.condition != Condition.LOST]
-        risk = "may have the only copy of the data"
-    if unsaved:
-        cause = f" ({evidence.failures[0].problem})" if evidence.failures else ""
-        text = f"there is no quorum, and {join_names(unsaved)} {risk}{cause}"
+
+
+def _describe_failed_observation(evidence: DeletionEvidence) -> Problem:
+    text = f"the members' data is unknown: {evidence.observation_problem}"
+    return Problem("unknown", text, RETRY_LATER_REMEDY)
+
+
+def _explain_unsaved_data(
+    evidence: DeletionEvidence, blocking: Sequence[DataCopy], *, has_saved: bool
+) -> Iterator[Problem]:
+    """Yield at least one problem if the gate keeps any data. The one that explains the most comes first."""
+    blocked = _list_blocked_members(evidence.assessment, blocking)
+    problems = [copy.problem for copy in blocking if copy.member and copy.problem]
+    problems += [failure.problem for failure in evidence.failures]
+    cause = f" ({problems[0]})" if problems else ""
+
+    if diverged := [member for member in blocked if member.divergence]:
+        text = (
+            f"{join_names(diverged)} may have writes that the cluster lacks, and no snapshot has them{cause}"
+        )
+        yield Problem("split", text, "save the data of these members", REPAIR_COMMAND)
+    if blocked and evidence.observation_problem:
+        yield _describe_failed_observation(evidence)
+    if replaying := [member for member in blocked if is_replaying(evidence, member)]:
+        text = f"there is no quorum, and {join_names(replaying)} may still be reading the newest data from its log"
+        yield Problem("starting", text, "wait some minutes, and delete the stack again")
+
+    if blocked:
+        risk = "may have newer data than any snapshot" if has_saved else "may have the only copy of the data"
+        text = f"there is no quorum, and {join_names(blocked)} {risk}{cause}"
         yield Problem("snapshot", text, _RESTORE_QUORUM_REMEDY, _STATUS_COMMAND)
-
-
-def _may_be_newer(member: AssessedMember, saved: RecoverySource, evidence: DeletionEvidence) -> bool:
-    """Return whether a member answers, or has just answered, and may have writes that the saved data lacks."""
-    if member.is_responding:
-        return member.reported.revision is None or member.reported.revision > saved.revision
-    return (
-        member.condition != Condition.LOST and evidence.seen_revisions.get(member.address, 0) > saved.revision
-    )
+    for copy in blocking:
+        text = f"the newest data may not be saved ({copy.problem})"
+        yield Problem("snapshot", text, copy.remedy or RETRY_LATER_REMEDY)

@@ -291,5 +291,6 @@ def collect_figures(member: MemberEvidence) -> MemberFigures:
         database_revision=status.revision or status.database_revision,
         activating_seconds=status.etcd_uptime_seconds if status.unit_state == "activating" else None,
         exits=member.exits,
+        can_upload=status.upload is not None if status.is_known else None,
         dropouts=len(member.history.dropouts) if member.history else None,
     )

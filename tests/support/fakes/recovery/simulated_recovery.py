@@ -201,6 +201,7 @@ class SimulatedStack(FakeStack):
             host.database = database
             host.machine.revision = database.revision
         self.etcd.revision = database.revision
+        self.etcd.written["/client"] = str(written_at)
 
         self.after_write(written_at)
         return written_at

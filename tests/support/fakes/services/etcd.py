@@ -7,7 +7,7 @@ same.
 from __future__ import annotations
 
 import hashlib
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -337,6 +337,12 @@ class FakeGateway:
     def authorize(self) -> None:
         if self.cluster.forbidden:
             raise Refused(self.cluster.forbidden, remedy="")
+
+    def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
+        keys = sorted(key.encode() for key in (*self.cluster.written, *self.cluster.published))
+        bounds = [(b64decode(start), b64decode(end)) for start, end in ranges]
+        found = (next((key for key in keys if start <= key < end), b"") for start, end in bounds)
+        return [b64encode(key).decode() for key in found]
 
     def read_sibling_keys(self, names: Sequence[str]) -> dict[str, str]:
         if self.cluster.patroni_prefixes is None:

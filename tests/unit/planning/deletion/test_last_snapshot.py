@@ -10,6 +10,7 @@ import pytest
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.data_verdict import GIVEN_UP, GONE, SAVED, Release
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.health.report import (
     HealthReport,
@@ -21,22 +22,28 @@ from etcd_resize.model.health.report import (
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.deletion.last_snapshot import (
-    DeletionEvidence,
     DeletionPlan,
+    Upload,
     list_snapshot_candidates,
     plan_deletion,
 )
+from etcd_resize.planning.deletion.stakes import DeletionEvidence, DiskReading
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 
 SNAPSHOT = RecoverySource("", "s3://bucket/hourly.db", 50)
 SURVIVOR = "60 terminated terminated"
+FIGURES = {
+    "crashed": MemberFigures(running=False, database_revision=10),
+    "rebooted": MemberFigures(running=True, can_upload=True),
+}
 
 
 def assess(words: str, *, own: int = 9, problem: Problem | None = None, **report: Any) -> Assessment:
     """Assess a cluster that has one member for each word. The first ``own`` members belong to the stack.
 
     A number is the revision of a member that answers without a quorum, and ``?`` stands for an unknown one. The other
-    words are ``serving``, ``silent``, ``crashed``, ``stopped`` and ``terminated``.
+    words are ``serving``, ``silent``, ``stopped`` and ``terminated``. The agent of a ``crashed`` member has read an
+    old revision, and only that of a ``rebooted`` one can upload its file.
     """
     listed, stored, instances, figures = [], [], [], {}
     for number, word in enumerate(words.split(), 1):
@@ -55,7 +62,7 @@ def assess(words: str, *, own: int = 9, problem: Problem | None = None, **report
             stored.append(StoredMember(name, address, f"i-{number}"))
             state = word if word in {"stopped", "terminated"} else "running"
             instances.append(MemberInstance(name, address, f"i-{number}", state))
-            figures[name] = MemberFigures(running=False) if word == "crashed" else MemberFigures()
+            figures[name] = FIGURES.get(word, MemberFigures())
     observed = HealthReport(
         has_quorum="serving" in words,
         members=tuple(listed),
@@ -171,10 +178,12 @@ def test_diverged_member_is_no_source_and_must_be_saved_separately(snapshot: str
 
 
 def test_revision_of_an_abandoned_member_does_not_count() -> None:
-    report = assess("40 terminated terminated crashed").report
+    report = assess("40 40 40 crashed").report
     assessment = assess_cluster(replace(report, members=report.members[:3], abandoned=("etcd-4",)))
     assessment = replace(assessment, quorum=assess(SURVIVOR).quorum)
-    assert find_refusal(assessment, saved=(SNAPSHOT,), seen_revisions={"10.0.0.4": 99}) == ""
+    evidence = {"saved": (SNAPSHOT,), "seen_revisions": {"10.0.0.4": 99}}
+    assert find_refusal(assessment, **evidence, earlier_releases={"i-4": Release("i-4", GIVEN_UP)}) == ""
+    assert find_refusal(assessment, **evidence) == "snapshot"
 
 
 def test_member_that_fails_is_tried_once_and_then_refuses() -> None:
@@ -194,6 +203,93 @@ def test_member_that_moves_on_after_it_was_saved_refuses() -> None:
     assert moved_on.refusal
 
 
+# --- What the agents save ---
+
+
+def test_verdict_has_a_reason_for_each_instance() -> None:
+    verdict = plan("60 40 terminated terminated terminated", snapshots=(SNAPSHOT,)).verdict
+    reasons = [(release.key, release.reason) for release in verdict.releases]
+    assert reasons == [("i-1", SAVED), ("i-2", SAVED), ("i-3", GONE), ("i-4", GONE), ("i-5", GONE)]
+
+
+def test_quorum_covers_a_silent_member_without_an_upload() -> None:
+    covered = plan("serving serving serving rebooted silent")
+    assert (covered.uploads, covered.refusal) == ((), None)
+    assert covered.verdict.list_keys(SAVED) == ("i-1", "i-2", "i-3", "i-4", "i-5")
+
+
+@pytest.mark.parametrize(
+    ("member", "refusal"), [("rebooted", ""), ("silent", "split"), ("stopped", "stopped")]
+)
+def test_quorum_does_not_cover_a_diverged_member(member: str, refusal: str) -> None:
+    assessment = assess(f"serving serving {member}", divergences=(Divergence("etcd-3", "i-3", "ahead"),))
+    assert find_refusal(assessment) == refusal
+    assert plan(assessment).uploads == (() if refusal else (Upload("etcd-3", "i-3", 0, is_split=True),))
+
+
+def test_quorum_does_not_cover_a_silent_member_while_the_divergences_are_unknown() -> None:
+    assert find_refusal("serving serving silent", observation_problem="SlowDown") == "unknown"
+    assert find_refusal("serving serving serving", observation_problem="SlowDown") == ""
+
+
+@pytest.mark.parametrize(
+    ("disk", "uploads", "refusal"),
+    [
+        (None, [0], ""),
+        (DiskReading(50), [], ""),
+        (DiskReading(60), [60], ""),
+        (DiskReading(60, is_uploaded=True), [], ""),
+        (DiskReading(60, problem="curl failed"), [], "snapshot"),
+        (DiskReading(problem="it cannot be read"), [], "snapshot"),
+        (DiskReading(is_damaged=True, problem="it is damaged"), [], ""),
+        (DiskReading(is_empty=True), [], ""),
+    ],
+)
+def test_rebooted_survivor_is_read_and_uploaded_if_it_is_newer(
+    disk: DiskReading | None, uploads: list[int], refusal: str
+) -> None:
+    evidence = {"saved": (SNAPSHOT,), "disks": {"i-1": disk} if disk else {}}
+    assert [
+        upload.revision for upload in plan("rebooted terminated terminated", **evidence).uploads
+    ] == uploads
+    assert find_refusal("rebooted terminated terminated", **evidence) == refusal
+
+
+def test_file_of_a_member_that_may_serve_is_not_uploaded() -> None:
+    hidden = plan("rebooted rebooted rebooted", saved=(SNAPSHOT,), disks={"i-1": DiskReading(50)})
+    assert (hidden.uploads, hidden.verdict.releases) == ((), ())
+
+
+@pytest.mark.parametrize(("seconds", "refusal"), [(100, "starting"), (500, "")])
+def test_revision_counts_only_once_etcd_has_had_time_for_its_log(seconds: int, refusal: str) -> None:
+    figures = {"etcd-1": replace(FIGURES["rebooted"], activating_seconds=seconds)}
+    assessment = assess("rebooted terminated terminated", evidence=figures, snapshot_size=2 * 1024**3)
+    assert find_refusal(assessment, saved=(SNAPSHOT,), disks={"i-1": DiskReading(50)}) == refusal
+
+
+@pytest.mark.parametrize(("error", "uploads"), [("", []), ("panic: freepages", ["i-2"])])
+def test_file_that_etcd_has_failed_on_covers_no_other_member(error: str, uploads: list[str]) -> None:
+    figures = {"etcd-1": replace(FIGURES["rebooted"], fatal_error=error), "etcd-2": FIGURES["rebooted"]}
+    assessment = assess("rebooted rebooted terminated terminated terminated", evidence=figures)
+    disks = {"i-1": DiskReading(70, is_uploaded=True), "i-2": DiskReading(60)}
+    assert [upload.instance for upload in plan(assessment, disks=disks).uploads] == uploads
+
+
+@pytest.mark.parametrize(
+    ("snapshot", "refusal"),
+    [
+        (RecoverySource("", "s3://bucket/new.db", 70, problem="SlowDown"), "snapshot"),
+        (RecoverySource("", "s3://bucket/new.db", problem="its key is disabled"), "snapshot"),
+        (RecoverySource("", "s3://bucket/new.db", 70, problem="it is damaged", is_damaged=True), ""),
+        (RecoverySource("", "s3://bucket/old.db", 50, problem="SlowDown"), ""),
+    ],
+)
+def test_snapshot_is_passed_over_only_if_it_is_damaged_or_no_newer(
+    snapshot: RecoverySource, refusal: str
+) -> None:
+    assert find_refusal("terminated", saved=(SNAPSHOT,), failures=(snapshot,)) == refusal
+
+
 # --- Refusals without a quorum ---
 
 
@@ -201,6 +297,7 @@ def test_member_that_moves_on_after_it_was_saved_refuses() -> None:
     ("members", "evidence", "refusal"),
     [
         pytest.param("60 stopped terminated", {}, "stopped", id="a stopped instance may be newer"),
+        pytest.param("60 silent terminated terminated terminated", {}, "snapshot", id="silence is no reason"),
         pytest.param("60 silent silent", {}, "quorum", id="the silent members may serve"),
         pytest.param("? terminated terminated", {}, "snapshot", id="an unknown revision may be newer"),
         pytest.param(SURVIVOR, {"ec2_problem": "timeout"}, "unknown", id="EC2 is silent"),
