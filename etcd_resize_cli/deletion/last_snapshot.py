@@ -23,12 +23,8 @@ from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.planning.deletion.departure import DeparturePlan, may_be_shared, plan_departure
-from etcd_resize.planning.deletion.last_snapshot import (
-    DeletionEvidence,
-    DeletionPlan,
-    list_snapshot_candidates,
-    plan_deletion,
-)
+from etcd_resize.planning.deletion.last_snapshot import DeletionPlan, list_snapshot_candidates, plan_deletion
+from etcd_resize.planning.deletion.stakes import DeletionEvidence, collect_earlier_releases
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
 from etcd_resize_cli.cloud import resource_inventory
@@ -40,6 +36,7 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.compatibility.role_revision import get_template_release
 from etcd_resize_cli.deletion.saved_data import describe_contents, read_catalog
+from etcd_resize_cli.deletion.unsaved_data import read_own_state
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.output import v2_keys
 from etcd_resize_cli.errors import CommandError
@@ -70,8 +67,8 @@ class DeletionForecast:
     """
     bucket_description: str = "stays."
     """What the deletion saves. The text completes a sentence that begins with "The bucket NAME"."""
-    source: RecoverySource | None = None
-    """The data that is kept forever if there is no quorum."""
+    plan: DeletionPlan = field(default_factory=DeletionPlan)
+    """What the function saves, with the gate's verdict. It is empty if there is an obstacle or a departure."""
     departure: DeparturePlan | None = None
     """How the stack leaves a joined cluster. It is None if the whole cluster goes, or if there is no health report."""
     is_followed: bool = True
@@ -107,9 +104,14 @@ def forecast_deletion(account: Account, stack: Stack) -> DeletionForecast:
         health = replace(
             health, managed=tuple(StoredMember(entry.member, entry.address, entry.id) for entry in instances)
         )
-    evidence = DeletionEvidence(assess_cluster(health), destroys_user_data=not has_joined)
+
+    evidence = DeletionEvidence(assess_cluster(health))
+    if has_joined:
+        own_members = [member for member in evidence.assessment.members if member.is_own]
+        evidence = replace(evidence, destroys_user_data=not may_be_shared(evidence.assessment, own_members))
     if health.state == UNAVAILABLE:
         evidence = _add_instances_and_snapshots(account, stack, evidence)
+
     plan = plan_deletion(evidence)
     departure = _forecast_departure(account, stack, evidence.assessment) if has_joined else None
     forecast = DeletionForecast(evidence.assessment, departure=departure)
@@ -123,7 +125,7 @@ def forecast_deletion(account: Account, stack: Stack) -> DeletionForecast:
         text = "stays, and gets a snapshot before the members leave. That snapshot expires like the scheduled ones."
         return replace(forecast, bucket_description=text) if departure.leaving else forecast
     plan = plan if evidence.saves_without_quorum else replace(plan, source=None)
-    return replace(forecast, bucket_description=_describe_saved_data(plan, health), source=plan.source)
+    return replace(forecast, bucket_description=_describe_saved_data(plan, health), plan=plan)
 
 
 def _forecast_departure(account: Account, stack: Stack, assessment: Assessment) -> DeparturePlan | None:
@@ -167,10 +169,12 @@ def _add_instances_and_snapshots(
         return replace(evidence, ec2_problem=format_aws_error(error))
     release = _read_release(account, stack)
     uris = _list_snapshot_candidates(account, stack, release)
+    state = read_own_state(account, stack)
     return replace(
         evidence,
         assessment=assess_cluster(health, instances),
         snapshots=tuple(RecoverySource("", uri, _estimate_revision(uri, uris)) for uri in uris),
+        earlier_releases=collect_earlier_releases(state) if state else {},
         saves_without_quorum=evidence.destroys_user_data
         and release >= FIRST_RELEASE_THAT_SAVES_WITHOUT_QUORUM,
     )
@@ -217,14 +221,17 @@ def _describe_saved_data(plan: DeletionPlan, health: HealthReport) -> str:
             " that."
         )
         return "\n".join(filter(None, (text, v2_keys.describe_snapshot_gap(health))))
-    if not (source := plan.source):
-        text = "stays, but gets no last snapshot"
-    elif source.member:
-        text = f"stays, and gets the data of {source.member}, up to revision {source.revision}"
-    else:
-        text = f"stays, and keeps its newest snapshot forever, which {describe_contents(source.uri, time.time())}"
-    advice = " If you need them, run etcd-resize status first." if plan.waits_for_quorum else ""
-    return f"{text}.\nThe cluster has no quorum, so all writes that are not saved are lost.{advice}"
+
+    parts = [
+        f"gets the data on the disk of {upload.member}" for upload in plan.uploads if not upload.is_split
+    ]
+    if (source := plan.source) and source.member:
+        parts.append(f"gets the data of {source.member}, up to revision {source.revision}")
+    elif source:
+        parts.append(f"keeps its newest snapshot forever, which {describe_contents(source.uri, time.time())}")
+
+    text = f"stays, and {', and '.join(parts)}" if parts else "stays, but gets no last snapshot"
+    return f"{text}.\nThe cluster has no quorum, so all writes that are not saved are lost."
 
 
 def _must_have_health_function(stack: Stack) -> bool:

@@ -6,8 +6,9 @@ import time
 from collections.abc import Iterator
 
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.recovery import snapshot_names
-from etcd_resize.planning.deletion.last_snapshot import list_comparable_members
+from etcd_resize.planning.deletion.last_snapshot import DeletionPlan, list_comparable_members
 from etcd_resize.planning.health.assessment import Assessment, Condition, Role, join_names
 from etcd_resize.planning.safety import Risk, judge_stop
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
@@ -24,13 +25,17 @@ def describe_losses(
 
     With ``force``, the instances go whatever the functions do, so nothing that they are expected to do counts.
     """
-    assessment, relies_on_functions = forecast.assessment, forecast.is_followed and not force
+    assessment = forecast.assessment
+    relies_on_functions = forecast.is_followed and not force
+    plan = forecast.plan if relies_on_functions else DeletionPlan()
     if force or stack.was_created:
-        if relies_on_functions and forecast.source:
-            yield from _describe_newer_members(assessment, forecast.source.revision)
-        elif not (relies_on_functions and forecast.health.has_quorum):
+        saves_newest_data = (
+            plan.source or plan.uploads or (relies_on_functions and forecast.health.has_quorum)
+        )
+        if not saves_newest_data:
             yield from _describe_writes_since_newest_snapshot(account, stack, assessment)
-        yield from _describe_diverged_members(account, stack, assessment)
+        yield from _describe_diverged_members(account, stack, assessment, plan)
+
     if relies_on_functions and forecast.health.has_quorum:
         yield from _describe_remaining_cluster(assessment)
     elif stack.was_created or stack.parameters.existing_endpoints:
@@ -77,16 +82,34 @@ def _describe_unknown_data(names: str) -> str:
     return f"Warning: the data on {names} is unknown, and may have writes that no snapshot has."
 
 
-def _describe_diverged_members(account: Account, stack: Stack, assessment: Assessment) -> Iterator[str]:
-    """Yield a warning if members have writes that even a last snapshot of the cluster would lack."""
+def list_unsaved_divergences(
+    account: Account, stack: Stack, assessment: Assessment
+) -> list[Divergence] | None:
+    """Return the members with writes that even a last snapshot of the cluster would lack, or None if unknown."""
     divergences = assessment.report.divergences
     if not (
         divergences or assessment.report.members
     ):  # The health function may not have compared the members.
         divergences = unsaved_data.read_divergences(account, stack)
+
+    if divergences is None:
+        return None
+    return [divergence for divergence in divergences if not divergence.snapshot]
+
+
+def _describe_diverged_members(
+    account: Account, stack: Stack, assessment: Assessment, plan: DeletionPlan
+) -> Iterator[str]:
+    """Yield what becomes of the data of the diverged members that no snapshot has."""
+    divergences = list_unsaved_divergences(account, stack, assessment)
     if divergences is None:
         yield "It is unknown whether a member has diverged from the cluster."
-    elif names := [divergence.member for divergence in divergences if not divergence.snapshot]:
+        return
+
+    uploads = {upload.instance: upload.member for upload in plan.uploads if upload.is_split}
+    if uploads:
+        yield f"The diverged data of {', '.join(uploads.values())} is saved in a separate snapshot."
+    if names := [divergence.member for divergence in divergences if divergence.instance not in uploads]:
         yield (
             f"Warning: the diverged data of {', '.join(names)} is lost. It may have writes that the cluster lacks,"
             " and no snapshot has them. To save it first, see docs/incidents/split-brain.md"

@@ -36,6 +36,7 @@ HEALTH_CHECK_COMMAND = "etcdctl --dial-timeout=3m --command-timeout=3m endpoint 
 QUICK_HEALTH_CHECK_COMMAND = "etcdctl --dial-timeout=10s --command-timeout=10s endpoint health"
 """The same check for instances that have been running for more than ``BOOT_SECONDS``."""
 BOOT_SECONDS = 180.0
+RESCUE_PAGE = f"{FAILED_DELETION_PAGE}#save-a-member-that-does-not-answer"
 _READ_REVISION_COMMAND = "etcdctl endpoint status -w fields | grep '^.Revision' | grep -o '[0-9]*$'"
 """The command that prints a member's revision, even without a quorum. It fails if the member does not answer."""
 _RULES_FOR_STEPS = (
@@ -163,7 +164,10 @@ def _list_steps_to_save_data(
     unsaved_ids = {entry.instance for entry in divergences if not entry.snapshot}
     if diverged := [voter for voter in voters if voter.id in unsaved_ids]:
         yield (
-            "Save the members that may have writes which the cluster lacks:",
+            (
+                "Save the members that may have writes which the cluster lacks. If one does not answer, copy its file"
+                f" as {RESCUE_PAGE} describes:"
+            ),
             commands.save_each_member(diverged, snapshot_names.format_split_name_prefix(commands.now)),
         )
     if intact := [voter for voter in voters if all(entry.instance != voter.id for entry in divergences)]:
@@ -182,7 +186,9 @@ def _list_steps_to_save_data(
         yield (
             (
                 "Only if no member passes the health check, save each member that answers. Continue if the command"
-                " for one member fails. The last command lists what is saved:"
+                " for one member fails. The last command lists what is saved. A member that it does not list may have"
+                " the newest data, because an etcd that has started without a quorum does not answer. So do not go on"
+                f" before you have copied its file as {RESCUE_PAGE} describes:"
             ),
             commands.save_each_member(intact, snapshot_names.format_partial_name_prefix(commands.now)),
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -10,22 +11,30 @@ from typing import NoReturn
 from rich.console import Console
 
 from etcd_resize.aws import format_aws_error
-from etcd_resize.errors import DELETE_COMMAND, FAILED_DELETION_REMEDY
+from etcd_resize.errors import DELETE_COMMAND, FAILED_DELETION_REMEDY, Refused
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.data_verdict import DataVerdict
+from etcd_resize.model.forced_deletion import ForcedDeletion
 from etcd_resize.model.health.report import UNAVAILABLE
 from etcd_resize.model.records import State
+from etcd_resize.planning.data_gate import Consent
+from etcd_resize.planning.deletion.departure import plan_departure
 from etcd_resize.planning.deletion.last_snapshot import find_threat_to_foreign_voters
-from etcd_resize.planning.health.assessment import Assessment
+from etcd_resize.planning.health.assessment import Assessment, join_names
+from etcd_resize.planning.safety import Risk, judge_stop
 from etcd_resize_cli.cloud.cloudformation.retained_resources import build_retain_option
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.cloud.ec2 import instance_power
 from etcd_resize_cli.cloud.iam.roles import ROLE_COMMAND, ROLE_NAME
 from etcd_resize_cli.cloud.resource_inventory import list_resources
+from etcd_resize_cli.cloud.s3.stored_state import open_state_store
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.deletion import (
+    borrowing,
     last_snapshot,
     leftover_records,
     losses,
@@ -34,7 +43,9 @@ from etcd_resize_cli.deletion import (
     saved_data,
     unsaved_data,
 )
+from etcd_resize_cli.deletion.declaration import read_declaration
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
+from etcd_resize_cli.deletion.preview import DeletionPreview, get_terms
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.messages import failure_report
@@ -44,7 +55,7 @@ from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.prompt import confirm_with_stack_name
+from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.stack import member_stacks
 
@@ -66,14 +77,21 @@ def delete_cluster(
     stack = get_cluster_stack(account, name)
     options = global_options.format_target()
     require_no_termination_protection(stack, options)
-    deletion = _Deletion(account, stack, console, options, force=force)
-    forecast = deletion.check_before_confirmation()
-    console.print(_describe_deletion(account, stack, forecast, force=force))
+
+    declaration = read_declaration(account, stack)
+    if stack.kind == StackKind.OWN_TEMPLATE:
+        stack = replace(stack, parameters=stack.parameters | declaration.settings)
+
+    deletion = _Deletion(account, stack, console, options, declaration.retained_cluster, force=force)
+    preview = deletion.observe()
+    console.print(_describe_deletion(account, stack, preview, force=force))
     denials.warn_about_skipped_steps()
-    if needs_confirmation:
-        confirm_with_stack_name(name, "delete it", "nothing was deleted")
+
+    prompt = Prompt(account, stack, needs_confirmation, "delete it", "nothing was deleted")
+    forecast = prompt.confirm(preview, deletion.observe, get_terms).forecast
     with report_if_interrupted("This command has not deleted anything."):
-        deletion.check_after_confirmation(forecast)
+        deletion.check_trial_snapshot(forecast)
+
     has_survivors = _predict_cluster_survival(stack, forecast, force=force)
     with report_if_interrupted(
         _describe_unfinished_cleanup(options, force=force),
@@ -90,14 +108,42 @@ class _Deletion:
     """One run of the command, which terminates no instance with unsaved writes unless ``force`` is set."""
 
     def __init__(
-        self, account: Account, stack: Stack, console: Console, options: str, *, force: bool
+        self,
+        account: Account,
+        stack: Stack,
+        console: Console,
+        options: str,
+        retained_cluster: str,
+        *,
+        force: bool,
     ) -> None:
         self._account, self._stack, self._console = account, stack, console
         self._options, self._force = options, force
+        self._retained_cluster = retained_cluster
+        """The logical ID of the cluster's resource if it gets no Delete, and otherwise an empty string."""
         self._status = stack.status
         """The stack's status after the latest attempt."""
 
-    def check_before_confirmation(self) -> DeletionForecast:
+    def observe(self) -> DeletionPreview:
+        """Return what the deletion would do now. Raise CommandError if it must not begin."""
+        account = self._account
+        stack = self._stack
+        forecast = self._forecast_and_check()
+        preview = DeletionPreview(forecast, borrowers=borrowing.list_borrowers(account, stack))
+        if not self._force:  # The forecast has asked the gate, so no data is lost.
+            return preview
+
+        if self._retained_cluster or not forecast.is_followed:
+            self._require_no_harm_to_joined_cluster(forecast)
+
+        instances = []
+        if not forecast.assessment.members:
+            with denials.skip_on_error("find the instances with unsaved writes"):
+                instances = unsaved_data.find_unsaved_instances(account, stack)
+        divergences = losses.list_unsaved_divergences(account, stack, forecast.assessment)
+        return replace(preview, lost_instances=tuple(instances), lost_divergences=tuple(divergences or ()))
+
+    def _forecast_and_check(self) -> DeletionForecast:
         """Raise CommandError if the stack cannot be deleted safely, and otherwise return the forecast.
 
         An unsafe deletion would fail halfway, after CloudFormation has deleted the functions that a retry needs.
@@ -108,6 +154,9 @@ class _Deletion:
             return DeletionForecast(is_followed=False)
         forecast = last_snapshot.forecast_deletion(self._account, self._stack)
         _require_no_foreign_voters(self._stack, forecast.assessment)
+        if self._retained_cluster and self._stack.was_created:
+            forecast = replace(forecast, obstacle=_describe_retained_cluster(self._retained_cluster))
+
         if not self._force:
             self._require_no_refusal(forecast)
         elif forecast.health.has_quorum and not forecast.obstacle and not self._take_trial_snapshot():
@@ -122,9 +171,8 @@ class _Deletion:
         account, stack, forecast = self._account, self._stack, DeletionForecast()
         remaining = last_snapshot.list_remaining_resources(account, stack)
         # The function of release 0.10 takes no second snapshot after it has accepted a deletion.
-        if {"Cluster", "Provider", "Inside", "Watch"} <= remaining and not _has_stack_accepted_deletion(
-            account, stack
-        ):
+        gets_event = {"Cluster", "Provider", "Inside", "Watch"} <= remaining and not self._retained_cluster
+        if gets_event and not _has_stack_accepted_deletion(account, stack):
             forecast = last_snapshot.forecast_deletion(account, stack)
             _require_no_foreign_voters(stack, forecast.assessment)
             if forecast.departure_refusal and not self._force:
@@ -143,17 +191,34 @@ class _Deletion:
                 )
         return replace(forecast, is_followed=False)
 
-    def check_after_confirmation(self, forecast: DeletionForecast) -> None:
-        """Raise CommandError if a trial snapshot fails, or if the deletion has become unsafe in the meantime."""
-        if self._force:
+    def _require_no_harm_to_joined_cluster(self, forecast: DeletionForecast) -> None:
+        """Raise CommandError if no function will remove the stack's voters, and a working cluster needs their votes."""
+        account = self._account
+        stack = self._stack
+        if not stack.parameters.existing_endpoints:
             return
-        if not forecast.is_followed:
-            if self._stack.status == StackStatus.DELETE_FAILED:
-                self._require_saved_data(forecast)
+        assessment = (
+            forecast.assessment
+            if forecast.health.members
+            else borrowing.assess_through_lender(account, stack)
+        )
+        if not (assessment and assessment.report.has_quorum):
             return
-        if forecast.departure or forecast.health.state == UNAVAILABLE:
-            forecast = last_snapshot.forecast_deletion(self._account, self._stack)
-            self._require_no_refusal(forecast)
+
+        own = [voter for voter in assessment.voters if voter.is_own]
+        others = [voter for voter in assessment.voters if voter.is_serving and not voter.is_own]
+        if own and others and judge_stop(assessment, own).risk >= Risk.INTERRUPTION:
+            departure = plan_departure(assessment, own, has_corrupt_alarm=False)
+            self._refuse(
+                f"nothing was deleted, because {join_names(others)} would lose the quorum. The stack will not remove"
+                f" {join_names(own)}, and a terminated member still counts as a voter",
+                DeletionForecast(assessment, departure=departure),
+            )
+
+    def check_trial_snapshot(self, forecast: DeletionForecast) -> None:
+        """Raise CommandError if the deletion relies on a snapshot from the quorum, and a trial of it fails."""
+        if self._force or not forecast.is_followed:
+            return
         # The functions take no snapshot of a cluster that the stack's members have left.
         if forecast.health.has_quorum and (not forecast.departure or forecast.departure.leaving):
             self._require_no_refusal(replace(forecast, obstacle=self._take_trial_snapshot()))
@@ -202,6 +267,7 @@ class _Deletion:
         """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse."""
         account, stack, console, force = self._account, self._stack, self._console, self._force
         if force:
+            self._announce_forced_deletion()
             instance_power.disable_instance_protection(
                 account.client("ec2"), members.list_owned_instance_ids(account, stack)
             )
@@ -209,7 +275,7 @@ class _Deletion:
         try_delete = partial(self._try_delete_stack, role_option)
         earlier_state = None if force else unsaved_data.read_own_state(account, stack)
         deleted = try_delete()
-        if not (deleted or force):
+        if not deleted:
             self._require_saved_data_after_attempt(forecast, earlier_state)
         deleted = deleted or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
         remaining = [] if deleted else members.list_owned_instance_ids(account, stack)
@@ -229,6 +295,14 @@ class _Deletion:
         if not deleted:
             explanation = failure_report.explain_last_failure(account, stack.id, StackStatus.DELETE_FAILED)
             raise CommandError("\n".join((explanation, *self._describe_next_step())))
+
+    def _announce_forced_deletion(self) -> None:
+        """Tell the provider function not to wait for the data that the user has given up. A failure costs only time."""
+        try:
+            store = open_state_store(self._account, self._stack)
+            store.write_forced_deletion(self._stack.state_prefix, ForcedDeletion(self._stack.id, time.time()))
+        except (CommandError, Refused) as error:
+            denials.dismiss(error)
 
     def _abandon_resources_and_delete_stack(self, role_option: dict[str, str]) -> bool:
         """Name the resources that cannot be deleted, delete the stack without them, and return whether it is gone.
@@ -326,14 +400,13 @@ class _Deletion:
         self, forecast: DeletionForecast, earlier_state: State | None
     ) -> None:
         """Raise CommandError unless the command may terminate the instances that a failed attempt has left."""
-        account, stack = self._account, self._stack
-        if not stack.was_created:
+        if not self._stack.was_created:
             return
-        # The user has been warned that a cluster without a quorum can lose its last writes.
-        was_warned = forecast.is_followed and forecast.health.state == UNAVAILABLE
-        if was_warned and _has_stack_accepted_deletion(account, stack):
-            return
-        if unsaved := unsaved_data.find_unsaved_instances(account, stack, earlier_state):
+
+        verdict = DataVerdict() if forecast.plan.takes_final_snapshot else forecast.plan.verdict
+        attempt = unsaved_data.Attempt(earlier_state, verdict)
+        consent = Consent(gives_up_everything=self._force)
+        if unsaved := unsaved_data.find_unsaved_instances(self._account, self._stack, attempt, consent):
             # The attempt has proved the forecast wrong, so the steps must not rely on it.
             self._refuse(
                 f"the deletion has stopped, because {_describe_unsaved_writes(unsaved)}", DeletionForecast()
@@ -342,6 +415,13 @@ class _Deletion:
 
 def _describe_unsaved_writes(instances: Sequence[MemberInstance]) -> str:
     return f"{', '.join(instance.label for instance in instances)} may hold writes that no snapshot has"
+
+
+def _describe_retained_cluster(logical_id: str) -> str:
+    return (
+        f"the DeletionPolicy of the resource {logical_id} keeps CloudFormation from telling them of the deletion, so no"
+        f" member would leave, either. Remove that policy, deploy the template, and run {DELETE_COMMAND} again"
+    )
 
 
 def _describe_unfinished_cleanup(options: str, *, force: bool) -> str:
@@ -356,8 +436,9 @@ def _describe_unfinished_cleanup(options: str, *, force: bool) -> str:
     )
 
 
-def _describe_deletion(account: Account, stack: Stack, forecast: DeletionForecast, *, force: bool) -> str:
+def _describe_deletion(account: Account, stack: Stack, preview: DeletionPreview, *, force: bool) -> str:
     """Return the lines that say what the deletion will do, for the user to confirm."""
+    forecast = preview.forecast
     is_forced_retry = force and stack.status == StackStatus.DELETE_FAILED
     remaining = leftovers.list_leftovers_of_deleted_cluster(account, stack) if is_forced_retry else []
     if remaining:
@@ -382,6 +463,8 @@ def _describe_deletion(account: Account, stack: Stack, forecast: DeletionForecas
     lines += leftovers.describe_what_would_stay(remaining)
     if stack.was_created and stack.parameters.has_tls and not forecast.departure:
         lines.append("A new stack has a new certificate authority, so its clients need new certificates.")
+    if preview.borrowers:
+        lines.append(borrowing.describe_borrowers(preview.borrowers, stack))
     if stack.parameters.route_tables:
         lines.append("The last cluster in the VPC deletes the S3 endpoint that clusters share.")
     if stack.parameters.managed_by:

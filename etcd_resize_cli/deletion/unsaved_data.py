@@ -1,4 +1,4 @@
-"""Find the instances that may hold writes which no snapshot has.
+"""Ask the data gate about the instances that a failed deletion has left.
 
 After a failed deletion, the stack's functions are usually gone while members still serve clients. Nothing in this
 module therefore needs a function.
@@ -7,14 +7,17 @@ module therefore needs a function.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass, replace
 
 from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize.errors import Refused
 from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.data_verdict import SAVED, DataVerdict
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.planning.data_gate import Consent, DataCopy, KeptData, judge_data
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.ec2.power_failures import STOP_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.s3 import snapshots
@@ -24,6 +27,16 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """What the running command knew when it had CloudFormation delete the stack."""
+
+    earlier_state: State | None
+    """The stored state from before the attempt."""
+    verdict: DataVerdict
+    """The verdict of the preview. It stands in for that of a function of release 0.16 or older, which stores none."""
 
 
 def read_own_state(account: Account, stack: Stack) -> State | None:
@@ -71,28 +84,71 @@ def list_remaining_instances(account: Account, stack: Stack) -> list[MemberInsta
 
 
 def find_unsaved_instances(
-    account: Account, stack: Stack, earlier_state: State | None = None
+    account: Account, stack: Stack, attempt: Attempt | None = None, consent: Consent | None = None
 ) -> list[MemberInstance]:
-    """Return the instances that may hold writes which no snapshot has. What cannot be read proves nothing.
+    """Return the remaining instances whose data the gate does not release."""
+    instances = list_remaining_instances(account, stack)
+    copies = _describe_instances(account, stack, instances, attempt) if instances else []
 
-    ``earlier_state`` is the stored state from before the running command had the stack deleted. A last snapshot that
-    has been taken since then suffices, because the user has agreed to lose the writes that follow it.
-    """
-    if not (instances := list_remaining_instances(account, stack)):
-        return []
-    if not (state := read_own_state(account, stack)):
-        return instances
-    has_left_joined_cluster = stack.parameters.existing_endpoints and not state.members
+    blocking = judge_data(copies, KeptData(), consent or Consent()).blocking
+    blocked_ids = {copy.key for copy in blocking}
+    return [instance for instance in instances if instance.id in blocked_ids]
+
+
+def _describe_instances(
+    account: Account, stack: Stack, instances: Iterable[MemberInstance], attempt: Attempt | None
+) -> list[DataCopy]:
+    """Return the facts about the data of these instances. What cannot be read proves nothing."""
+    copies = {instance: DataCopy(instance.id, instance.member) for instance in instances}
+    state = read_own_state(account, stack)
+    if state is None:
+        return list(copies.values())
+
+    # The cluster that the members have left keeps their data, and one that was never created has none.
+    has_left_joined_cluster = bool(stack.parameters.existing_endpoints) and not state.members
     if has_left_joined_cluster or not state.has_data:
-        return []
+        return [replace(copy, is_saved=True) for copy in copies.values()]
+    if not state.deleting:
+        return list(copies.values())
+
     uris: Iterable[str] = ()
     with denials.skip_on_error("find the last snapshot", CommandError):
         uris = snapshots.list_snapshots(account, stack)
-    if (saved_at := find_last_snapshot_time(state, uris)) is None:
-        return instances
-    if earlier_state and earlier_state.lock.event_id != state.lock.event_id:
-        return []
-    return [instance for instance in instances if may_have_accepted_write(instance, state, since=saved_at)]
+    saved_at = find_last_snapshot_time(state, uris)
+    diverged = {entry.instance for entry in read_divergences(account, stack) or () if not entry.snapshot}
+
+    return [
+        replace(
+            copy, is_saved=_is_saved(instance, state, saved_at, attempt, is_diverged=instance.id in diverged)
+        )
+        for instance, copy in copies.items()
+    ]
+
+
+def _is_saved(
+    instance: MemberInstance,
+    state: State,
+    saved_at: float | None,
+    attempt: Attempt | None,
+    *,
+    is_diverged: bool,
+) -> bool:
+    """Return whether an accepted deletion has saved the data of an instance, as far as the user expects it to.
+
+    The user has agreed to lose the writes that follow the snapshots of this run, but not those of an earlier one.
+    ``saved_at`` is the time of the last snapshot from a quorum.
+    """
+    stored = state.deletion_verdict
+    is_covered_by_quorum = saved_at is not None and not is_diverged
+
+    if attempt and attempt.earlier_state and attempt.earlier_state.lock.event_id != state.lock.event_id:
+        # A preview that has counted on a quorum's snapshot has no verdict of its own here.
+        verdict = attempt.verdict if stored is None else stored
+        is_no_member = instance.address not in state.addresses and bool(verdict.releases)
+        return is_covered_by_quorum or is_no_member or verdict.find_release(instance.id) is not None
+
+    was_saved = is_covered_by_quorum or (stored is not None and instance.id in stored.list_keys(SAVED))
+    return was_saved and saved_at is not None and not may_have_accepted_write(instance, state, since=saved_at)
 
 
 def find_last_snapshot_time(state: State, uris: Iterable[str]) -> float | None:

@@ -75,8 +75,9 @@ def test_crashed_member_with_newer_data_is_named(revision: int | None, options: 
         build_status(identity), fatal_error="no space left on device", database_revision=revision
     )
     prompt = replace(DeletableCluster.observe(world), snapshots=[HOURLY]).read_prompt(*options)
-    assert ("etcd-1 has newer data, up to revision 9000" in prompt) == (revision == 9000)
-    assert ("the data on etcd-1 is unknown" in prompt) == (revision is None)
+    assert ("gets the data on the disk of etcd-1" in prompt) == (revision != 7 and not options)
+    assert ("etcd-1 has newer data, up to revision 9000" in prompt) == (revision == 9000 and bool(options))
+    assert ("the data on etcd-1 is unknown" in prompt) == (revision is None and bool(options))
 
 
 @pytest.mark.parametrize("saved_as", ["", "s3://bucket/saved.db"])
@@ -89,7 +90,9 @@ def test_unsaved_diverged_member_is_named_beside_a_quorum(saved_as: str) -> None
     divergence = Divergence("etcd-3", instance, "ahead", revision=10**6, snapshot=saved_as)
     history = HealthHistory(world.etcd.cluster_id, divergences=(divergence,))
     world.bucket.write_health_history(events.STATE_PREFIX, history)
-    assert ("diverged data of etcd-3" in DeletableCluster.observe(world).read_prompt()) == (not saved_as)
+    assert ("diverged data of etcd-3 is saved" in DeletableCluster.observe(world).read_prompt()) == (
+        not saved_as
+    )
 
 
 @pytest.mark.parametrize("days", [0, 2])

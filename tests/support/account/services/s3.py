@@ -79,7 +79,20 @@ class S3Service:
             )
 
     def list_objects_v2(self, request: Document) -> Document:
-        return {"Contents": self._list_objects(request)}
+        objects = self._list_objects(request)
+        if not (delimiter := request.get("Delimiter")):
+            return {"Contents": objects}
+
+        prefix = request["Prefix"]
+        contents = []
+        folders = set()
+        for entry in objects:
+            name, separator, _ = entry["Key"].removeprefix(prefix).partition(delimiter)
+            if separator:
+                folders.add(prefix + name + separator)
+            else:
+                contents.append(entry)
+        return {"Contents": contents, "CommonPrefixes": [{"Prefix": folder} for folder in sorted(folders)]}
 
     def list_object_versions(self, request: Document) -> Document:
         return {
