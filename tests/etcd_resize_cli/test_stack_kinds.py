@@ -290,6 +290,17 @@ def test_parameter_that_the_user_has_removed_causes_a_refusal_instead_of_a_trace
     assert "has no parameter ClusterSize" in run(cluster.account, "resize 3").error
 
 
+@pytest.mark.parametrize("line", ["role", "role --delete"])
+def test_role_does_not_remove_the_users_resources_from_its_stack(account: FakeAccount, line: str) -> None:
+    stack = account.cloudformation.add_stack("administration", template={"Resources": {}})
+    stack_kinds.add_resource(stack, "Role", "AWS::IAM::Role")
+    stack_kinds.add_resource(stack, "Orders", TOPIC_TYPE)
+    account.iam.add_service_role(revision="1", boundary=BOUNDARY, stack=stack.id)
+
+    assert "administration: Orders (AWS::SNS::Topic)." in run(account, line).error
+    assert list_changes(account) == []
+
+
 # --- Failed lookups ---
 
 LOOKUP_ERRORS = [ACCESS_DENIED, build_error("ServiceUnavailable", status=503)]

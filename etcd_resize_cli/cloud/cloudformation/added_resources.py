@@ -77,11 +77,22 @@ def _list_added_nested_resources(account: Account, nested: Mapping[str, Any], re
     """Yield the resources that the user has added to a nested stack of the project."""
     logical_id = nested["LogicalResourceId"]
     for template_name, pattern in NESTED_TEMPLATE_PATTERNS.items():
-        if not pattern.fullmatch(logical_id):
-            continue
-        for resource in _list_existing_resources(account, nested["PhysicalResourceId"]):
-            if not is_declared(resource["LogicalResourceId"], template_name, release):
-                yield f"{logical_id}.{_format_resource(resource)}"
+        if pattern.fullmatch(logical_id):
+            for label in list_undeclared_resources(
+                account, nested["PhysicalResourceId"], template_name, release
+            ):
+                yield f"{logical_id}.{label}"
+
+
+def list_undeclared_resources(
+    account: Account, stack_id: str, template_name: str, release: str = ""
+) -> list[str]:
+    """Return the names and types of the resources of one stack that this template of the project does not declare."""
+    return [
+        _format_resource(resource)
+        for resource in _list_existing_resources(account, stack_id)
+        if not is_declared(resource["LogicalResourceId"], template_name, release)
+    ]
 
 
 def _list_existing_resources(account: Account, stack_id: str) -> list[Mapping[str, Any]]:

@@ -13,8 +13,10 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import build_update_parameters, format_aws_error, format_tags, paginate, parse_tags
+from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.cloudformation.added_resources import list_undeclared_resources
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     find_stack,
@@ -115,6 +117,8 @@ def create_or_update_role(
         require_unused_prefix(account, prefix)
     role_account = account.with_region(role.region) if role else account
     stack = find_stack(role_account, role.stack_id if role else format_role_stack_name(prefix))
+    if stack:
+        _require_no_added_resources(role_account, stack.id, prefix)
     if stack and stack.status.is_creation_rolled_back:
         _delete_role_stack(role_account, stack.id)
         stack = None
@@ -168,7 +172,22 @@ def delete_role(
                 f"  {command} --delete --ignore-unreadable-regions {global_options}".rstrip()
             )
         echo(f"Warning: {warning} {command} creates it again.")
-    _delete_role_stack(account.with_region(role.region), role.stack_id)
+
+    role_account = account.with_region(role.region)
+    with denials.skip_on_error("check for resources of your own"):
+        _require_no_added_resources(role_account, role.stack_id, prefix)
+    _delete_role_stack(role_account, role.stack_id)
+
+
+def _require_no_added_resources(account: Account, stack_id: str, prefix: str) -> None:
+    """Raise CommandError if the role's stack has resources of the user, which its update or deletion would remove."""
+    if added := list_undeclared_resources(account, stack_id, _get_template_name(prefix)):
+        option = f" --prefix {prefix}" if prefix else ""
+        raise CommandError(
+            f"nothing was changed, because this would remove resources of your own from the stack"
+            f" {parse_stack_name(stack_id)}: {', '.join(added)}. Change that stack with the tool that has deployed it."
+            f" {ROLE_COMMAND} --template{option} prints the role's template of this release"
+        )
 
 
 def _find_stacks(

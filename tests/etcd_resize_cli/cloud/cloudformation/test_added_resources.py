@@ -21,7 +21,7 @@ from scripts.interface.files import get_archive_version, list_release_archives, 
 from scripts.release import read_version
 from tests.support.checkout.sam_transform import transform_templates
 
-TEMPLATE_NAMES = ("template.yaml", *NESTED_TEMPLATE_PATTERNS)
+TEMPLATE_NAMES = ("template.yaml", *NESTED_TEMPLATE_PATTERNS, "role.yaml", "prefix-role.yaml")
 
 
 @cache
@@ -49,7 +49,7 @@ def test_each_release_is_recognized_with_its_resources_and_its_nested_stacks() -
 @pytest.mark.ci
 def test_retired_resources_are_exactly_those_that_sam_generates_only_for_earlier_releases() -> None:
     current = [(read_version(), name, dict(release_files.load_template(name))) for name in TEMPLATE_NAMES]
-    templates = [*read_released_templates(), *current]
+    templates = [entry for entry in (*read_released_templates(), *current) if "role" not in entry[1]]
     processed_templates = transform_templates([template for _, _, template in templates])
 
     last_releases: dict[tuple[str, str], str] = {}
