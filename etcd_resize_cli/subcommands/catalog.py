@@ -96,7 +96,7 @@ SUBCOMMANDS_BY_HELP_SECTION = {
     "connect applications": (
         SubcommandSpec(
             "connect",
-            "download the client's certificate, and print the variables for etcdctl",
+            "download the shared certificate, and print the variables for etcdctl",
             output=Output.VERBATIM,
             stdout_after_error=CONNECT_FAILED_SCRIPT,
         ),
