@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, Request, format_cluster_physical_id
 from etcd_resize.engine.services import Services
@@ -18,8 +18,8 @@ from etcd_resize.model.records import State
 from etcd_resize.planning import lifecycle
 from etcd_resize.planning.admission import check_not_superseded
 
-REFUSED_PHYSICAL_ID = "refused-second-cluster"
-"""The physical ID in the response to a refused second resource. Its Delete does nothing."""
+REFUSED_PHYSICAL_ID = "never-created"
+"""The physical ID of a ``Custom::EtcdCluster`` whose Create has certainly changed nothing. Its Delete is ignored."""
 EDITS_PAGE = "docs/reference/custom-resources.md#edit-the-template"
 
 logger = logging.getLogger(__name__)
@@ -58,6 +58,26 @@ def claim_cluster(services: Services, request: Request) -> None:
         raise CreationUndecided.from_problem(reason.problem) from reason
 
 
+@contextmanager
+def refuse_if_overtaken_by_other_resource(services: Services, request: Request) -> Iterator[None]:
+    """Respond to the Create of a second resource, even if a concurrent event of the first one has a later date.
+
+    An overtaken event gets no response, but CloudFormation still waits for this one.
+    """
+    try:
+        yield
+    except Overtaken as error:
+        if (request.action, request.resource_type) != ("Create", CLUSTER_RESOURCE_TYPE):
+            raise
+        try:
+            state = services.state_store.read_state(request.prefix)[0]
+        except (Refused, Retryable):
+            raise error from None
+        if state.resource.logical_id and lifecycle.is_second_resource(state, _describe_event(request)):
+            raise _build_second_resource_error(state, request) from error
+        raise
+
+
 def _build_second_resource_error(state: State, request: Request) -> SecondResource:
     owner = state.resource.logical_id
     return SecondResource(
@@ -69,7 +89,7 @@ def _build_second_resource_error(state: State, request: Request) -> SecondResour
 
 
 def is_delete_of_refused_resource(request: Request) -> bool:
-    """Return whether CloudFormation is cleaning up after the refusal of a second resource."""
+    """Return whether CloudFormation is cleaning up after a Create that has changed nothing."""
     return request.action == "Delete" and request.previous_physical_id == REFUSED_PHYSICAL_ID
 
 

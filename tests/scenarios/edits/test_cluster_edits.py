@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -143,6 +144,28 @@ def test_second_resource_does_not_evict_the_members(world: FakeStack, editor: Te
     assert_cluster_is_managed(world)
 
 
+def test_second_resource_is_refused_although_an_update_of_the_first_has_a_later_date(
+    world: FakeStack, editor: TemplateEditor
+) -> None:
+    editor.create_cluster("Second")
+    create = editor.last_event
+    editor.update_cluster("Cluster", world.member_entries)
+
+    refusal = editor.deliver(create)
+    assert refusal
+    assert "already has the resource Cluster" in refusal.reason
+
+
+def test_delete_of_an_invalid_attempt_spares_the_corrected_resource(world: FakeStack) -> None:
+    """Without a rollback, the failed resource stays in the stack until a later update."""
+    editor = TemplateEditor(world)
+    failure = editor.create_cluster("Cluster", Member="?")
+    editor.create_cluster("Cluster")
+
+    assert editor.delete_cluster("Cluster", CLEANUP, failure.physical_id).succeeded
+    assert_cluster_is_managed(world)
+
+
 def test_only_one_of_two_resources_in_a_new_stack_gets_the_cluster() -> None:
     world = FakeStack()
     editor = TemplateEditor(world)
@@ -221,6 +244,17 @@ def test_retained_resource_returns_under_its_logical_id(world: FakeStack) -> Non
     """CloudFormation sends no Delete for a resource with ``DeletionPolicy: Retain``."""
     assert TemplateEditor(world).create_cluster("Cluster").succeeded
     assert_cluster_is_managed(world)
+
+
+def test_resource_that_release_0_16_has_retained_returns_once_the_state_names_it(world: FakeStack) -> None:
+    editor = TemplateEditor(world)
+    editor.write_state_as_release_0_16()
+    assert not editor.create_cluster("Cluster").succeeded
+
+    key = f"{events.STATE_PREFIX}/state.json"
+    state = json.loads(world.bucket.s3.objects[key]) | {"resource": {"logical_id": "Cluster"}}
+    world.bucket.s3.objects[key] = json.dumps(state).encode()
+    assert editor.create_cluster("Cluster").succeeded
 
 
 def test_late_copy_of_a_delete_spares_the_resource_that_has_returned(
