@@ -50,7 +50,7 @@ def build_profile(
     ]
     (preview_start, preview_end), *_, (_, recovery_end) = invocations
     messages = (
-        str(BeginRecovery(needs_final_snapshot=True)),
+        str(BeginRecovery()),
         str(TakeFinalSnapshot()),
         UPLOAD_FINISHED_MESSAGE,
         str(PrepareData()),

@@ -2,6 +2,7 @@
 
 Each module names the release that needs it, and can be deleted when the command no longer supports that release:
 
+    data_gate            0.16 and earlier: judge the data that a repair or restore would discard
     role_revision        0.6 and earlier: infer the required revision of the service role
     upload_permission    0.6: check a permission that the functions test too late in a restore
 

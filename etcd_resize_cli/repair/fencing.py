@@ -25,8 +25,7 @@ FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
 
 def choose_stop_timeout(instance: MemberInstance, failed_zones: Collection[str]) -> float:
     """Return how many seconds an instance may take to stop before it counts as one that EC2 cannot stop."""
-    failure = power_failures.read(instance.id)
-    is_hopeless = instance.zone in failed_zones or (failure and failure.action == "stop")
+    is_hopeless = power_failures.is_stop_hopeless(instance, failed_zones)
     return FAILED_ZONE_STOP_TIMEOUT_SECONDS if is_hopeless else STOP_TIMEOUT_SECONDS
 
 

@@ -5,20 +5,20 @@ The functions may not stop a member's instance, so these calls use the user's pe
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
-from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstance
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.health.report import (
     StoredMember,
 )
-from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.instance_status import UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.ec2 import instance_power, power_failures
 from etcd_resize_cli.cloud.session.account import Account
@@ -30,19 +30,21 @@ from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.messages.progress import show_progress
 from etcd_resize_cli.repair.state.cluster_connection import create_etcd_proxy_client
 
-FAILED_HOST_CODE = "InternalError"
-"""The error of a stop that counts as the failure of an instance's host or zone. Other server errors are EC2's own."""
-SERVER_ERROR_RETRY_SECONDS = 60.0
-"""How long a restart is attempted while EC2 answers with server errors, although it reports no failure of the zone."""
+RETRY_TIMEOUT_SECONDS = 60.0
+"""How long one run of the command repeats the starts and restarts that EC2 refuses, unless their zone has failed."""
+SILENCE_TIMEOUT_SECONDS = 10.0
+"""How long an agent that does not answer is asked again."""
 
 
 class InstanceControl:
     """The calls to EC2 and to the instances' agents that a recovery needs."""
 
     def __init__(self, account: Account, stack: Stack, console: Console) -> None:
-        self._account, self._stack, self._console = account, stack, console
-        self.failed_starts: list[RecoverySource] = []
-        """The members that may be down only because the calls to restart them have failed."""
+        self._account = account
+        self._stack = stack
+        self._console = console
+        self._first_failure_at = math.inf
+        """The monotonic time at which EC2 has first refused a call that is worth repeating."""
 
     def list_instances(self, managed: Collection[StoredMember] = ()) -> list[MemberInstance]:
         """Return the members' instances, without the terminated ones unless ``managed`` has them."""
@@ -58,45 +60,86 @@ class InstanceControl:
             Identity(self._stack.cluster_name, instance.member, instance.address): instance
             for instance in instances
         }
+        if not by_identity:
+            return {}
         statuses = create_etcd_proxy_client(self._account, self._stack).get_instance_statuses(by_identity)
         return {by_identity[identity]: status for identity, status in statuses.items()}
 
-    def restart(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
-        """Stop and start these instances at the same time, and return those that EC2 could not stop or start.
+    def read_statuses_patiently(
+        self, instances: Collection[MemberInstance]
+    ) -> dict[MemberInstance, InstanceStatus]:
+        """Ask the agents for their statuses, and ask the silent ones on running instances again for a while."""
+        statuses = dict.fromkeys(instances, InstanceStatus())
 
-        This does not wait until the others have booted.
-        """
+        def have_all_answered() -> bool:
+            statuses.update(self.read_statuses(list_silent()))
+            return not list_silent()
 
-        def try_restart(instance: MemberInstance) -> bool:
-            verbs = ("start",) if instance.state == "stopped" else ("stop", "start")
-            return all(
-                self._try_ec2_action(verb, instance, failed_zones, SERVER_ERROR_RETRY_SECONDS)
-                for verb in verbs
-            )
-
-        failed_zones = self._list_failed_zones()
-        with (
-            show_progress(self._console, "restarting the instances"),
-            ThreadPoolExecutor(len(instances)) as pool,
-        ):
+        def list_silent() -> list[MemberInstance]:
             return [
                 instance
-                for instance, ok in zip(instances, pool.map(try_restart, instances), strict=True)
-                if not ok
+                for instance, status in statuses.items()
+                if status.state == UNREACHABLE and not (instance.is_stopped or instance.is_terminated)
             ]
+
+        poll_until(have_all_answered, SILENCE_TIMEOUT_SECONDS)
+        return statuses
+
+    def list_unstoppable_instances(self) -> list[MemberInstance]:
+        """Return the instances that may run, and whose zone has failed, or whose stop has recently failed."""
+        failed_zones = self._list_failed_zones()
+        return [
+            instance
+            for instance in self.list_instances()
+            if instance.state != "stopped" and power_failures.is_stop_hopeless(instance, failed_zones)
+        ]
+
+    def start(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
+        """Start these instances without waiting until they have booted, and return those that EC2 could not start."""
+
+        def try_start(instance: MemberInstance, failed_zones: Collection[str]) -> bool:
+            return self._try_ec2_action("start", instance, failed_zones, may_retry=True)
+
+        return self._apply_to_all(try_start, instances, "starting the instances")
+
+    def restart(
+        self, instances: Collection[MemberInstance], abandoned: Collection[str] = ()
+    ) -> list[MemberInstance]:
+        """Stop and start these instances at the same time, and return those that EC2 could not stop or start.
+
+        This does not wait until the others have booted. The IDs in ``abandoned`` get only one attempt.
+        """
+
+        def try_restart(instance: MemberInstance, failed_zones: Collection[str]) -> bool:
+            verbs = ("start",) if instance.state == "stopped" else ("stop", "start")
+            may_retry = instance.id not in abandoned
+            return all(
+                self._try_ec2_action(verb, instance, failed_zones, may_retry=may_retry) for verb in verbs
+            )
+
+        return self._apply_to_all(try_restart, instances, "restarting the instances")
 
     def stop(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
         """Stop these instances at the same time, wait for them, and return those that EC2 could not stop."""
+
+        def try_stop(instance: MemberInstance, failed_zones: Collection[str]) -> bool:
+            return self._try_ec2_action("stop", instance, failed_zones, may_retry=False)
+
+        return self._apply_to_all(try_stop, instances, "stopping the instances")
+
+    def _apply_to_all(
+        self,
+        action: Callable[[MemberInstance, Collection[str]], bool],
+        instances: Collection[MemberInstance],
+        description: str,
+    ) -> list[MemberInstance]:
+        """Run an action for all instances at the same time, and return those for which it has failed."""
         if not instances:
             return []
+
         failed_zones = self._list_failed_zones()
-        with (
-            show_progress(self._console, "stopping the instances"),
-            ThreadPoolExecutor(len(instances)) as pool,
-        ):
-            results = pool.map(
-                lambda instance: self._try_ec2_action("stop", instance, failed_zones), instances
-            )
+        with show_progress(self._console, description), ThreadPoolExecutor(len(instances)) as pool:
+            results = pool.map(lambda instance: action(instance, failed_zones), instances)
             return [instance for instance, ok in zip(instances, results, strict=True) if not ok]
 
     def wait_for_terminations(self) -> list[MemberInstance]:
@@ -115,25 +158,22 @@ class InstanceControl:
             self._console.print(warning)
 
     def _try_ec2_action(
-        self, verb: str, instance: MemberInstance, failed_zones: Collection[str], retry_seconds: float = 0.0
+        self, verb: str, instance: MemberInstance, failed_zones: Collection[str], *, may_retry: bool
     ) -> bool:
         """Stop or start an instance, and return False if EC2 is unable to. Raise any other error, like a denial."""
-        deadline = time.monotonic() + retry_seconds
         while code := self._change_power(verb, instance, failed_zones):
-            is_explained = instance.zone in failed_zones or code in {
-                INSUFFICIENT_CAPACITY_CODE,
-                power_failures.TIMEOUT_CODE,
-            }
-            if is_explained or time.monotonic() >= deadline:
-                text = f"EC2 cannot {verb} {instance.label} in {instance.zone}: {code}"
-                self._console.print(f"{text}.")
-                if not is_explained and (verb == "start" or code != FAILED_HOST_CODE):
-                    self.failed_starts.append(
-                        RecoverySource(instance.member, problem=text, is_unexamined=True)
-                    )
+            is_futile = instance.zone in failed_zones or code == power_failures.TIMEOUT_CODE
+            if is_futile or not may_retry or not self._has_time_to_retry():
+                self._console.print(f"EC2 cannot {verb} {instance.label} in {instance.zone}: {code}.")
                 return False
             time.sleep(RETRY_PAUSE_SECONDS)
         return True
+
+    def _has_time_to_retry(self) -> bool:
+        """Return whether a failed call may be repeated. All instances share the time, because etcd is down."""
+        now = time.monotonic()
+        self._first_failure_at = min(self._first_failure_at, now)
+        return now < self._first_failure_at + RETRY_TIMEOUT_SECONDS
 
     def _change_power(self, verb: str, instance: MemberInstance, failed_zones: Collection[str]) -> str:
         """Stop or start an instance, and return the code of an error that lies with EC2, or an empty string."""

@@ -41,7 +41,7 @@ from etcd_resize_cli.diagnosis.remedies import outdated_role
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import Prompt, confirm_with_stack_name
+from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.instances import InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
@@ -76,12 +76,6 @@ class StackOperations:
         """
         self.console.print("\n".join(lines))
         return Prompt(self.account, self.stack, self.needs_confirmation).confirm(shown, observe, get_terms)
-
-    def print_and_confirm(self, lines: Iterable[str]) -> None:
-        """Print what is about to happen. Raise CommandError unless the user confirms it or has passed ``--yes``."""
-        self.console.print("\n".join(lines))
-        if self.needs_confirmation:
-            confirm_with_stack_name(self.stack.name)
 
     def wait_until(self, condition: Callable[[], bool], timeout_seconds: float, description: str) -> bool:
         """Show progress until ``condition`` holds or the timeout expires, and return whether it holds."""

@@ -1,24 +1,22 @@
 """Recover a cluster from a lost quorum, or restore a snapshot, within the same stack.
 
-This module asks the user, and decides which instances to start and to stop. The provider function performs the
+This module asks the user, and has the instances stopped that cannot take part. The provider function performs the
 recovery itself. All I/O goes through ``StackOperations``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from uuid import uuid4
 
-from botocore.exceptions import ClientError
-
-from etcd_resize.errors import REPAIR_COMMAND, Refused
+from etcd_resize.errors import Refused
 from etcd_resize.model.aws.instances import MemberInstance
-from etcd_resize.model.health.report import (
-    HealthReport,
-    StoredMember,
-)
-from etcd_resize.model.instance_status import READY, UNREACHABLE
+from etcd_resize.model.health.report import HealthReport, StoredMember
+from etcd_resize.model.records import State
+from etcd_resize.model.recovery.consent import GiveUpOffer, RecoveryTerms, find_offer
 from etcd_resize.model.recovery.preview import (
     LEASES_AUTO,
     LEASES_REVOKE,
@@ -28,52 +26,37 @@ from etcd_resize.model.recovery.preview import (
 )
 from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.planning.health.assessment import (
-    Quorum,
+from etcd_resize.planning.health.assessment import Quorum
+from etcd_resize.planning.recovery.consent import describe_offer
+from etcd_resize.planning.recovery.data_loss import EXPIRED_SNAPSHOT_ADVICE
+from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.stakes import (
+    is_before_point_of_no_return,
+    list_instances_of_current_cluster,
 )
-from etcd_resize.planning.recovery.data_loss import EXPIRED_SNAPSHOT_ADVICE, check_data_may_be_passed_over
-from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
-from etcd_resize.planning.recovery.fencing import (
-    check_recovery_can_leave_running,
-    compute_min_voter_count,
-    list_instances_to_fence,
-)
-from etcd_resize.planning.recovery.plans import SurvivingMembers, mark_unknown_if_unwritable
-from etcd_resize.planning.recovery.survivors import (
-    find_current_members,
-    find_members_with_unknown_data,
-    indicates_damaged_data,
-    may_indicate_damaged_data,
-)
+from etcd_resize.planning.recovery.survivors import indicates_damaged_data, may_indicate_damaged_data
 from etcd_resize_cli.cloud.functions.invocations import fetch_report_or_empty
+from etcd_resize_cli.compatibility import data_gate
 from etcd_resize_cli.diagnosis.output import v2_keys
-from etcd_resize_cli.errors import CommandError, FunctionTimeoutError
+from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.messages import client_advice, confirmation
+from etcd_resize_cli.repair.old_cluster import OldCluster
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.repair.revival import try_regain_quorum
+from etcd_resize_cli.repair.outlook import Outlook, describe_terms
+from etcd_resize_cli.repair.recovery_client import (
+    RecoveryRefusedError,
+    SourceFailedError,
+    invoke_until_finished,
+)
+from etcd_resize_cli.repair.revival import start_members_of_unfinished_recovery, try_regain_quorum
 
 NO_DATA_MESSAGE = (
     "no member has its data any more, and there is no usable snapshot. If etcd-resize snapshot --list shows an older"
     " one, or if you have a copy elsewhere, run etcd-resize restore with it."
     f" {EXPIRED_SNAPSHOT_ADVICE}. If there is none at all, run etcd-resize delete, and create the stack again"
 )
-UNFINISHED_RECOVERY_NOTE = (
-    "The recovery may not have finished, so etcd may be stopped, and no lost member has been replaced."
-    " For the next step, run etcd-resize status"
-)
-STOPPED_AFTER_TIMEOUT_NOTE = (
-    f"etcd may be stopped. In a minute, run this again, or bring the cluster back with {REPAIR_COMMAND}"
-)
-
-
-class _SourceFailedError(CommandError):
-    """The cluster could not start from the source that the user had confirmed. Another source may work."""
-
-    def __init__(self, text: str, source: RecoverySource) -> None:
-        super().__init__(text)
-        self.source = source
 
 
 class Recovery:
@@ -92,18 +75,41 @@ class Recovery:
                 f"release 0.4 or older has deployed the stack {operations.stack.name}: bring the cluster back as"
                 " docs/incidents/manual-repair.md says, then run etcd-resize deploy"
             )
-        self._operations, self._console, self._name = operations, operations.console, operations.stack.name
-        self._leases, self._give_up = leases, tuple(sorted(give_up))
+
+        self._operations = operations
+        self._console = operations.console
+        self._name = operations.stack.name
+        self._version = operations.stack.outputs.get("EtcdVersion", "")
+
+        self._leases = leases
+        self._give_up = tuple(sorted(give_up))
+        self._abandon = abandon
+        self._given_up_ids = self._resolve_instances(give_up)
+        self._abandoned_ids = self._resolve_instances(abandon)
         self._request = RecoveryRequest(
-            operations.stack.state_prefix, uuid4().hex, leases=leases, give_up=self._give_up
+            operations.stack.state_prefix,
+            uuid4().hex,
+            leases=leases,
+            give_up=self._give_up,
+            given_up_instances=self._given_up_ids if give_up else None,
         )
         """The fields that all requests of this run have in common."""
+
+        self._old_cluster = OldCluster(operations, abandon)
         self._failed_sources: list[RecoverySource] = []
         self._remaining_client_steps: list[str] = []
         """The lines that say what the user must do for etcd's clients once the recovery has succeeded."""
-        self._abandon = abandon
-        self._version = operations.stack.outputs.get("EtcdVersion", "")
-        self._unstopped_instances: list[MemberInstance] = []
+
+    def _resolve_instances(self, names: Collection[str]) -> tuple[str, ...]:
+        """Return the IDs of the instances that these members have now. A successor is not covered by an option."""
+        if not names:
+            return ()
+
+        members = {managed.instance: managed.name for managed in self._operations.read_state().members}
+        members |= {instance.id: instance.member for instance in self._operations.instances.list_instances()}
+        return tuple(
+            sorted(instance for instance, name in members.items() if name in names or instance in names)
+        )
 
     # --- Repair ---
 
@@ -113,148 +119,143 @@ class Recovery:
         Try a restart of the members first, and otherwise continue from the newest available data. If that cannot be
         restored, offer the next source.
         """
-        if not health.recovering and try_regain_quorum(self._operations, self._give_up):
+        if health.recovering:
+            start_members_of_unfinished_recovery(self._operations, self._give_up)
+        elif try_regain_quorum(self._operations, self._give_up, self._abandoned_ids):
             return LostMembers()
-        self._operations.warn_of_outdated_role()
-        while True:
-            try:
-                return self._confirm_and_recover_from_best_source(is_unfinished=health.recovering)
-            except _SourceFailedError as failure:
-                if any(source.label == failure.source.label for source in self._failed_sources):
-                    raise
-                self._console.print(
-                    f"{self._name} cannot start from {failure.source.label}: {failure.source.problem}"
-                )
-                self._failed_sources.append(failure.source)
 
-    def _confirm_and_recover_from_best_source(self, *, is_unfinished: bool) -> LostMembers:
+        self._operations.warn_of_outdated_role()
+        with self._handle_refusal():
+            while True:
+                try:
+                    return self._recover_from_best_source(is_unfinished=health.recovering)
+                except SourceFailedError as failure:
+                    self._record_failed_source(failure)
+
+    def _record_failed_source(self, failure: SourceFailedError) -> None:
+        """Make the next attempt use another source, or raise the failure if this one was excluded already."""
+        source = failure.source
+        if any(earlier.label == source.label for earlier in self._failed_sources):
+            raise failure
+        self._console.print(f"{self._name} cannot start from {source.label}: {source.problem}")
+        self._failed_sources.append(source)
+
+    def _recover_from_best_source(self, *, is_unfinished: bool) -> LostMembers:
         """Say which data the cluster would continue from, ask the user, and return the members to replace."""
-        dry_run = replace(self._request, dry_run=True, pause_patroni=True)
-        preview = self._get_preview(self._invoke_recovery_until_finished(dry_run))
-        if preview and preview.has_quorum:  # No data will be lost.
-            self._stop_instances_that_cannot_take_part(spare_healthy=True)
-            self._remaining_client_steps = (
-                [client_advice.INTERRUPTED_RECOVERY_NOTICE] if is_unfinished else []
-            )
-            return LostMembers.parse(
-                self._invoke_recovery_until_finished(replace(self._request, lossless=True))["Replace"]
-            )
-        if preview and preview.unusable_members is None:
-            preview = self._add_unusable_members_to_release_0_6_preview(preview)
-        if preview and not preview.sources and not (is_unfinished or self._failed_sources):
+        shown = self._look_at_repair()
+        preview = shown.preview
+        if shown.has_quorum:
+            return self._finish_without_loss(shown, is_unfinished=is_unfinished)
+
+        has_no_data = preview is not None and not preview.sources
+        if has_no_data and not (is_unfinished or self._failed_sources):
             raise CommandError(NO_DATA_MESSAGE)
-        if preview and preview.sources:
-            self._check_failed_starts_are_given_up(preview)
+
         summary = _get_certain_summary(preview)
+        self._remaining_client_steps = list(client_advice.describe_remaining_client_steps(summary))
+        outlook = shown
+        if not has_no_data:
+            lines = self._describe_rebuild(shown, summary)
+            outlook = self._confirm(lines, shown, partial(self._look_at_repair, is_second_look=True))
+
         request = _add_patroni_terms(self._request, summary)
-        self._remaining_client_steps = [*client_advice.describe_remaining_client_steps(summary)]
-        if preview is None or preview.sources:
-            headline = (
-                "the repair can use the next source."
-                if self._failed_sources
-                else "no majority of the members comes back."
+        if preview and shown.source:
+            changes_data = preview.lease_summary and preview.lease_summary.changes_data
+            keep_data_of = "" if changes_data else shown.source.member
+            request = replace(request, min_revision=shown.source.revision, keep_data_of=keep_data_of)
+
+        self._stop_old_cluster(outlook)
+        response = self._invoke(replace(request, confirmed_terms=outlook.function_terms))
+        if "NoData" in response:
+            return self._confirm_and_restore_newest_snapshot(response["NoData"])
+        return LostMembers.parse(response["Replace"])
+
+    def _look_at_repair(self, *, is_second_look: bool = False) -> Outlook:
+        """Return what a repair would do now, or raise the refusal of the function or of the data gate."""
+        request = replace(self._request, dry_run=True, pause_patroni=True, is_second_look=is_second_look)
+        preview = self._get_preview(self._invoke(request))
+        terms = preview.terms if preview else None
+
+        if preview and preview.has_quorum:
+            return Outlook(preview, self._find_unhealthy_absent_instances(terms))
+        if preview and terms is None:
+            preview = data_gate.complete_older_repair(
+                self._complete(request), *self._observe_members(), preview
             )
-            if self._operations.assess_cluster().quorum == Quorum.UNKNOWN:
-                headline += " Those that do not answer may still serve clients, and will be stopped."
-            self._operations.print_and_confirm(
-                [
-                    f"{self._name}: {headline}",
-                    *confirmation.describe_quorum_recovery(preview, self._leases, self._version),
-                    *self._describe_v2_loss(),
-                    *client_advice.describe_client_steps(summary),
-                ]
-            )
-        if preview and preview.sources:
-            best_source, lease_summary = preview.sources[0], preview.lease_summary
-            keep_data_of = "" if lease_summary and lease_summary.changes_data else best_source.member
-            request = replace(request, min_revision=best_source.revision, keep_data_of=keep_data_of)
-        self._accept_unstopped_instances(
-            self._stop_instances_that_cannot_take_part(self._find_members_to_exclude(preview))
+        return Outlook(preview, self._old_cluster.find_absent_instances(terms, self._given_up_ids))
+
+    def _find_unhealthy_absent_instances(self, terms: RecoveryTerms | None) -> tuple[MemberInstance, ...]:
+        """Return the instances that keep an interrupted recovery from being finished or undone.
+
+        A healthy member keeps its instance even if its agent is silent, because it belongs to the cluster that
+        continues. So does any other member of a new cluster, which may only have missed a request.
+        """
+        state = self._operations.read_state()
+        if not state.recovery.unfinished:
+            return ()
+
+        spared_ids = () if is_before_point_of_no_return(state) else list_instances_of_current_cluster(state)
+        healthy = {
+            member.address for member in self._operations.fetch_health_report().members if member.healthy
+        }
+        return tuple(
+            instance
+            for instance in self._old_cluster.find_absent_instances(terms)
+            if instance.address not in healthy and instance.id not in spared_ids
         )
-        response = self._invoke_recovery_until_finished(request)
-        if "NoData" not in response:
-            return LostMembers.parse(response["Replace"])
-        return self._confirm_and_restore_newest_snapshot(response["NoData"])
+
+    def _finish_without_loss(self, outlook: Outlook, *, is_unfinished: bool) -> LostMembers:
+        """Finish or undo an interrupted recovery, or find the lost members of a cluster that works again."""
+        if outlook.instances_to_stop:
+            lines = [
+                f"{self._name}: the interrupted repair or restore can end without a loss.",
+                *confirmation.describe_stops(outlook.instances_to_stop),
+            ]
+            outlook = self._confirm(lines, outlook, partial(self._look_at_repair, is_second_look=True))
+            self._old_cluster.stop_absent_instances(outlook.instances_to_stop)
+
+        self._remaining_client_steps = [client_advice.INTERRUPTED_RECOVERY_NOTICE] if is_unfinished else []
+        return LostMembers.parse(self._invoke(replace(self._request, lossless=True))["Replace"])
+
+    def _describe_rebuild(self, outlook: Outlook, summary: LeaseSummary | None) -> list[str]:
+        if self._failed_sources:
+            headline = "the repair can use the next source."
+        else:
+            headline = "no majority of the members comes back."
+        if self._operations.assess_cluster().quorum == Quorum.UNKNOWN:
+            headline += " Those that do not answer may still serve clients, and will be stopped."
+
+        return [
+            f"{self._name}: {headline}",
+            *confirmation.describe_quorum_recovery(outlook.preview, self._leases, self._version),
+            *confirmation.describe_stops(outlook.instances_to_stop),
+            *self._describe_v2_loss(),
+            *client_advice.describe_client_steps(summary),
+        ]
 
     def _confirm_and_restore_newest_snapshot(self, uri: str) -> LostMembers:
-        """Continue from a snapshot after the function has found that no member has data."""
+        """Continue from a snapshot after the functions of release 0.5 have found that no member has data."""
         if not uri:
             raise CommandError(NO_DATA_MESSAGE)
-        # The functions of release 0.5 do not check this themselves.
-        self._check_data_may_be_passed_over(RecoverySource(uri=uri), self._find_members_with_unknown_data())
-        self._operations.print_and_confirm(
-            [
-                "No member has its data any more. New instances begin with the newest snapshot:",
-                self._operations.describe_snapshot(uri),
-                "All writes since then are lost.",
-                *self._describe_v2_loss(),
-                *client_advice.describe_client_steps(None),
-            ]
-        )
-        self._remaining_client_steps = [*client_advice.describe_remaining_client_steps(None)]
-        copy = self._operations.copy_snapshot_for_restore(uri)
-        return LostMembers.parse(
-            self._invoke_recovery_until_finished(replace(self._request, snapshot=copy))["Replace"]
-        )
 
-    def _find_members_to_exclude(self, preview: RecoveryPreview | None) -> set[str]:
-        """Return the members whose instances must be replaced, even if they respond.
+        def look() -> Outlook:
+            preview = RecoveryPreview(sources=(RecoverySource(uri=uri),))
+            data_gate.complete_older_repair(self._complete(self._request), *self._observe_members(), preview)
+            return Outlook(None)
 
-        These are the members that the user has given up, and those whose agent cannot read the data. A member whose
-        data has merely failed to restore keeps its instance.
-        """
-        unusable_members = (preview.unusable_members or ()) if preview else ()
-        unreadable = {source.member for source in unusable_members if not source.is_damaged}
-        return {*self._give_up, *(unreadable - {source.member for source in self._failed_sources})}
-
-    def _add_unusable_members_to_release_0_6_preview(self, preview: RecoveryPreview) -> RecoveryPreview:
-        """Complete a preview of release 0.6, whose functions take a member with unknown data for one without data.
-
-        Raise CommandError if the repair would fall back to a snapshot without the consent of ``--give-up``.
-        """
-        excluded = [
-            replace(source, problem=source.problem or "you have given it up")
-            for source in preview.sources
-            if source.member and (source.member in self._give_up or (source.problem and not source.revision))
+        shown = look()
+        lines = [
+            "No member has its data any more. New instances begin with the newest snapshot:",
+            self._operations.describe_snapshot(uri),
+            "All writes since then are lost.",
+            *self._describe_v2_loss(),
+            *client_advice.describe_client_steps(None),
         ]
-        names = {source.member for source in excluded}
-        sources = tuple(source for source in preview.sources if source.member not in names)
-        unusable_members = (*self._find_members_with_unknown_data(), *excluded)
-        self._check_data_may_be_passed_over(next(iter(sources), None), unusable_members)
-        is_same_source = sources[:1] == preview.sources[:1]
-        lease_summary = preview.lease_summary if is_same_source else None
-        return replace(
-            preview, sources=sources, unusable_members=unusable_members, lease_summary=lease_summary
-        )
+        self._confirm(lines, shown, look)
 
-    def _find_members_with_unknown_data(self) -> list[RecoverySource]:
-        """Return the members whose instances exist, but do not say what data they have."""
-        state = self._operations.read_state()
-        instances = {instance.id: instance for instance in self._operations.instances.list_instances()}
-        statuses = self._operations.instances.read_statuses(instances.values())
-        existing = tuple(managed for managed in state.members if managed.instance in instances)
-        survivors = SurvivingMembers(
-            existing,
-            {managed.identity: statuses[instances[managed.instance]] for managed in existing},
-            {instance.id: instance.state for instance in instances.values()},
-        )
-        return find_members_with_unknown_data(state, survivors)
-
-    def _check_failed_starts_are_given_up(self, preview: RecoveryPreview) -> None:
-        """Raise CommandError if a member cannot take part only because the calls to start it have failed."""
-        unusable = {source.member for source in preview.unusable_members or ()}
-        failed_starts = self._operations.instances.failed_starts
-        self._check_data_may_be_passed_over(
-            preview.sources[0], [source for source in failed_starts if source.member in unusable]
-        )
-
-    def _check_data_may_be_passed_over(
-        self, source: RecoverySource | None, unusable_members: Collection[RecoverySource]
-    ) -> None:
-        try:
-            check_data_may_be_passed_over(source, unusable_members, self._give_up)
-        except Refused as reason:
-            raise CommandError(str(reason)) from reason
+        self._remaining_client_steps = list(client_advice.describe_remaining_client_steps(None))
+        copy = self._operations.copy_snapshot_for_restore(uri)
+        return LostMembers.parse(self._invoke(replace(self._request, snapshot=copy))["Replace"])
 
     # --- Restore ---
 
@@ -262,41 +263,71 @@ class Recovery:
         """Restore a snapshot after confirmation, and return the members that must be replaced."""
         operations = self._operations
         operations.warn_of_outdated_role()
-        description, uri = operations.describe_snapshot(uri), operations.copy_snapshot_for_restore(uri)
-        request = replace(self._request, snapshot=uri)
-        check_response = self._invoke_recovery_until_finished(
-            replace(request, dry_run=True, pause_patroni=True)
-        )
-        preview = self._get_preview(check_response)
-        promises_final_snapshot = bool(preview and preview.has_quorum and not preview.legacy_members)
-        if promises_final_snapshot:
-            operations.check_final_snapshot_upload_allowed()
-        summary, users = _get_certain_summary(preview), check_response.get("Users", "")
+        description = operations.describe_snapshot(uri)
+        request = replace(self._request, snapshot=operations.copy_snapshot_for_restore(uri))
+
+        with self._handle_refusal(uri):
+            shown, users = self._look_at_restore(request)
+            if shown.promises_last_snapshot:
+                operations.check_final_snapshot_upload_allowed()
+
+            summary = _get_certain_summary(shown.preview)
+            lines = self._describe_restore(shown, description, users)
+            if dry_run:
+                self._console.print("\n".join([*lines, "This was a dry run: nothing has changed."]))
+                return LostMembers()
+
+            second_look = replace(request, is_second_look=True)
+            outlook = self._confirm(lines, shown, lambda: self._look_at_restore(second_look)[0])
+
+            if outlook.preview and outlook.preview.silent_serving_members:
+                operations.take_last_snapshot()
+            with report_if_interrupted(
+                "The snapshot has not been restored, but instances may have been stopped."
+            ):
+                self._stop_old_cluster(outlook)
+
+            steps = client_advice.describe_remaining_client_steps(summary, had_users=bool(users))
+            self._remaining_client_steps = list(steps)
+            request = replace(
+                _add_patroni_terms(request, summary),
+                requires_final_snapshot=outlook.promises_last_snapshot,
+                confirmed_terms=outlook.function_terms,
+            )
+            return LostMembers.parse(self._invoke(request)["Replace"])
+
+    def _look_at_restore(self, request: RecoveryRequest) -> tuple[Outlook, str]:
+        """Return what a restore would do now, and its effect on etcd's users, or raise its refusal."""
+        request = replace(request, dry_run=True, pause_patroni=True)
+        response = self._invoke(request)
+        outlook = Outlook(self._get_preview(response))
+
+        if outlook.function_terms is None and not self._has_quorum(outlook):
+            data_gate.check_older_restore(self._complete(request), *self._observe_members())
+        absent_instances = self._old_cluster.find_absent_instances(outlook.function_terms)
+        return replace(outlook, absent_instances=absent_instances), response.get("Users", "")
+
+    def _has_quorum(self, outlook: Outlook) -> bool:
+        """Return whether the cluster works. The functions of release 0.5 say that only in their health report."""
+        return outlook.has_quorum if outlook.preview else self._operations.fetch_health_report().has_quorum
+
+    def _describe_restore(self, outlook: Outlook, description: str, users: str) -> list[str]:
+        preview = outlook.preview
         downtime = confirmation.describe_downtime(preview)
-        lines = [
+        given_up = {*self._give_up, *self._abandon}
+        has_losses = given_up and (outlook.function_terms is None or outlook.function_terms.lost)
+
+        return [
             f"{self._name} goes back to this snapshot, and does not answer for {downtime}:",
             description,
             *confirmation.describe_restore(preview, users, self._leases, self._version),
+            *([f"Writes that only {', '.join(sorted(given_up))} had are not saved."] if has_losses else []),
+            *confirmation.describe_stops(outlook.instances_to_stop),
             *self._describe_v2_loss(),
-            *client_advice.describe_client_steps(summary, had_users=bool(users)),
+            *client_advice.describe_client_steps(_get_certain_summary(preview), had_users=bool(users)),
         ]
-        if dry_run:
-            self._console.print("\n".join([*lines, "This was a dry run: nothing has changed."]))
-            return LostMembers()
-        operations.print_and_confirm(lines)
-        if preview and preview.silent_serving_members:
-            operations.take_last_snapshot()
-        with report_if_interrupted(
-            "The snapshot has not been restored, but instances may have been stopped."
-        ):
-            self._accept_unstopped_instances(self._stop_instances_that_cannot_take_part())
-        self._remaining_client_steps = [
-            *client_advice.describe_remaining_client_steps(summary, had_users=bool(users))
-        ]
-        request = replace(request, requires_final_snapshot=promises_final_snapshot)
-        return LostMembers.parse(
-            self._invoke_recovery_until_finished(_add_patroni_terms(request, summary))["Replace"]
-        )
+
+    # --- Both ---
 
     def replace_lost_members(self, lost_members: LostMembers) -> None:
         """Update the stack to replace the members that ``recover_quorum`` or ``restore_snapshot`` has returned.
@@ -350,49 +381,75 @@ class Recovery:
         report = fetch_report_or_empty(self._operations.fetch_health_report)
         return v2_keys.describe_recovery_loss(report, self._version)
 
+    def _confirm(self, lines: Iterable[str], shown: Outlook, look_again: Callable[[], Outlook]) -> Outlook:
+        """Ask the user, look at the cluster again, and return that outlook if the answer covers it."""
+        return self._operations.confirm(lines, shown, look_again, partial(describe_terms, shown))
+
+    def _stop_old_cluster(self, outlook: Outlook) -> None:
+        unstopped = self._old_cluster.stop_absent_instances(outlook.instances_to_stop)
+        self._old_cluster.accept_unstopped_instances(unstopped)
+
+    def _observe_members(self) -> tuple[State, SurvivingMembers]:
+        """Return the stored state and the members' statuses, for a stack whose functions have no data gate."""
+        state = self._operations.read_state()
+        control = self._operations.instances
+        records = [
+            StoredMember(managed.name, managed.identity.address, managed.instance)
+            for managed in state.members
+        ]
+        instances = control.list_instances(records)
+
+        # The given-up instances are asked only once.
+        hopeless = [
+            instance for instance in instances if instance.id in {*self._given_up_ids, *self._abandoned_ids}
+        ]
+        statuses = control.read_statuses(hopeless)
+        statuses |= control.read_statuses_patiently(
+            [instance for instance in instances if instance not in hopeless]
+        )
+        return state, data_gate.build_survivors(state, statuses)
+
+    @contextmanager
+    def _handle_refusal(self, snapshot: str = "") -> Iterator[None]:
+        """After a refusal, start the instances again that this run has stopped, and name the command that goes on."""
+        try:
+            yield
+        except (RecoveryRefusedError, Refused) as error:
+            self._old_cluster.undo_stops()
+            offer = find_offer(error) if isinstance(error, Refused) else error.offer
+            if offer is None:
+                raise
+
+            text = self._describe_offer(offer, snapshot)
+            raise CommandError("\n".join([*getattr(error, "__notes__", ()), text])) from error
+
+    def _describe_offer(self, offer: GiveUpOffer, snapshot: str) -> str:
+        return describe_offer(
+            self._old_cluster.complete_offer(offer),
+            snapshot=snapshot,
+            give_up=self._give_up,
+            abandon=self._abandon,
+            leases=self._leases,
+        )
+
     # --- The provider function ---
 
-    def _invoke_recovery_until_finished(self, request: RecoveryRequest) -> RecoveryReply:
-        """Send a recovery request to the provider Lambda function, and return the final response.
+    def _invoke(self, request: RecoveryRequest) -> RecoveryReply:
+        notes = client_advice.defer_client_steps(self._remaining_client_steps)
+        return invoke_until_finished(self._operations, self._complete(request), list(notes))
 
-        The request is repeated while the function reports that it has not finished. Raise CommandError if the
-        function refuses the request.
-        """
-        request = replace(
+    def _complete(self, request: RecoveryRequest) -> RecoveryRequest:
+        """Add to a request what this run has found out so far."""
+        unstopped_ids = tuple(instance.id for instance in self._old_cluster.unstopped_instances)
+        abandoned_ids = tuple(
+            instance for instance in self._abandoned_ids if request.dry_run or instance in unstopped_ids
+        )
+        return replace(
             request,
             failed_sources=tuple(self._failed_sources),
-            unstopped_instances=tuple(instance.id for instance in self._unstopped_instances),
-            abandoned_instances=tuple(
-                instance.id
-                for instance in self._unstopped_instances
-                if instance.id in self._abandon or instance.member in self._abandon
-            ),
+            unstopped_instances=unstopped_ids,
+            abandoned_instances=abandoned_ids,
         )
-        notes = (
-            []
-            if request.dry_run
-            else [UNFINISHED_RECOVERY_NOTE, *client_advice.defer_client_steps(self._remaining_client_steps)]
-        )
-        is_continuation = False
-        while True:
-            try:
-                with report_if_interrupted(*notes):
-                    response = self._operations.send_recovery_request(request)
-            except FunctionTimeoutError as error:
-                state = "Nothing has changed" if request.dry_run else STOPPED_AFTER_TIMEOUT_NOTE
-                raise CommandError(f"{error}. {state}. If it times out again, {TIME_LIMIT_REMEDY}") from error
-            except (ClientError, CommandError) as error:  # The function may have run in part.
-                if notes and not hasattr(error, "__notes__"):
-                    error.add_note(UNFINISHED_RECOVERY_NOTE)
-                raise
-            if "FailedSource" in response:
-                raise _SourceFailedError(response["Refused"], response["FailedSource"])
-            if "Refused" in response:
-                # A function that fails before it has read the state cannot know that an earlier one has stopped etcd.
-                raise CommandError("\n".join([response["Refused"], *(notes[:1] if is_continuation else ())]))
-            if "Unfinished" not in response:
-                return response
-            is_continuation = True
 
     def _get_preview(self, response: RecoveryReply) -> RecoveryPreview | None:
         """Return the preview of the recovery from a response of the provider Lambda function.
@@ -405,70 +462,6 @@ class Recovery:
         if self._leases == LEASES_REVOKE:
             raise CommandError("the stack's functions cannot revoke leases: run etcd-resize deploy first")
         return None
-
-    # --- Instances ---
-
-    def _stop_instances_that_cannot_take_part(
-        self, excluded_members: Collection[str] = (), *, spare_healthy: bool = False
-    ) -> list[MemberInstance]:
-        """Stop the instances that cannot be told to stop etcd, because their members may still be running.
-
-        The instances of ``excluded_members`` are stopped in any case. With ``spare_healthy``, a healthy member keeps
-        its instance even if its agent is silent, because it belongs to the cluster that continues. Return the instances
-        that EC2 could not stop.
-        """
-        control = self._operations.instances
-        healthy_addresses = {
-            member.address
-            for member in (self._operations.fetch_health_report().members if spare_healthy else ())
-            if member.healthy
-        }
-        running = [
-            instance
-            for instance in control.list_instances()
-            if instance.state not in {"stopped", "shutting-down"}
-            and instance.address not in healthy_addresses
-        ]
-        to_stop = []
-        for instance, status in control.read_statuses(running).items():
-            if mark_unknown_if_unwritable(status).state != READY or instance.member in excluded_members:
-                reason = "does not answer" if status.state == UNREACHABLE else "cannot take part"
-                self._console.print(f"{instance.label} {reason}, so it is stopped.")
-                to_stop.append(instance)
-        return control.stop(to_stop)
-
-    def _accept_unstopped_instances(self, unstopped: Collection[MemberInstance]) -> None:
-        """Let the recovery go on although these instances may still run, or raise CommandError if that is unsafe.
-
-        Instances that are still shutting down count, too, and so do foreign instances at the members' addresses, which
-        are never stopped. Those that an earlier recovery has abandoned do not count, because they belong to an even
-        older cluster.
-        """
-        operations = self._operations
-        self._unstopped_instances = []
-        unstopped, state = (
-            [*unstopped, *operations.instances.wait_for_terminations()],
-            operations.read_state(),
-        )
-        earlier = list_instances_to_fence(state)
-        names = {instance.id: instance.member for instance in unstopped if instance.id not in earlier}
-        records = [
-            StoredMember(managed.name, managed.identity.address, managed.instance)
-            for managed in find_current_members(state)
-        ]
-        foreign = {
-            instance.id: instance.member for instance in operations.instances.list_foreign_instances(records)
-        }
-        if names or foreign:
-            health, size = operations.fetch_health_report(), operations.stack.parameters.size
-            voters = 0 if health.recovering else sum(not member.learner for member in health.members)
-            old_size = min(voters or compute_min_voter_count(state), size)
-            try:
-                self._console.print(check_recovery_can_leave_running(names, old_size, self._abandon, foreign))
-            except Refused as reason:
-                raise CommandError(str(reason)) from reason
-        operations.instances.permit_automatic_stop(unstopped)
-        self._unstopped_instances = unstopped
 
 
 def _get_certain_summary(preview: RecoveryPreview | None) -> LeaseSummary | None:

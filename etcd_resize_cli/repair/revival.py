@@ -1,4 +1,4 @@
-"""Try to bring a quorum back by restarting silent members, which loses no data."""
+"""Try to bring a quorum back by starting or restarting silent members, which loses no data."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from etcd_resize.gate import Gate
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.instance_status import UNREACHABLE
 from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.planning.changes import is_recovery_running
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
@@ -23,6 +24,7 @@ from etcd_resize.planning.health.startup import (
     find_start_beside_unseen_quorum,
 )
 from etcd_resize.planning.maintenance.restarts import explain_wait_for_quorum, plan_revival
+from etcd_resize.planning.recovery.stakes import list_instances_of_current_cluster
 from etcd_resize.planning.recovery.survivors import get_last_effective_recovery, is_unable_to_start
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.restart.gate import open_gate
@@ -31,6 +33,7 @@ from etcd_resize_cli.restart.starting import (
     measure_seconds_since_boot,
     wait_while_starting,
 )
+from etcd_resize_cli.terms import Consequence, Terms
 
 QUORUM_TIMEOUT_SECONDS = 180.0
 """How long restarted members may take to elect a leader."""
@@ -38,6 +41,42 @@ ELECTION_TIMEOUT_SECONDS = 30.0
 """How long members that are already running may take to elect a leader."""
 REJOIN_TIMEOUT_SECONDS = 60.0
 """How long a member gets to rejoin after its boot, before the next one restarts, if no quorum can be seen."""
+MAX_START_ATTEMPTS = 3
+"""How often an instance is started if EC2 accepts the call, but the instance returns to the state ``stopped``."""
+MIN_START_SECONDS = 15.0
+"""For this long after a start, EC2 may still describe the instance as stopped."""
+
+
+def list_startable_instances(operations: StackOperations) -> list[MemberInstance]:
+    """Return the stopped instances that belong to the latest cluster, or none while a recovery is at work."""
+    state = operations.read_state()
+    if is_recovery_running(state, time.time()):
+        return []
+
+    current_ids = list_instances_of_current_cluster(state)
+    instances = operations.instances.list_instances()
+    return [instance for instance in instances if instance.is_stopped and instance.id in current_ids]
+
+
+def start_members_of_unfinished_recovery(operations: StackOperations, given_up: Collection[str]) -> None:
+    """Start the stopped instances that an unfinished recovery needs, except for the members in ``given_up``."""
+    instances = [
+        instance for instance in list_startable_instances(operations) if instance.member not in given_up
+    ]
+    if not instances:
+        return
+
+    operations.console.print(
+        f"Starting {', '.join(instance.member for instance in instances)}. The data stays."
+    )
+    failed = _wait_for_boot(operations, instances, operations.instances.start(instances))
+
+    booted = [instance for instance in instances if instance not in failed]
+    statuses = operations.instances.read_statuses(booted)
+    if any(status.joined and not status.stopped for status in statuses.values()):
+        operations.wait_until(
+            lambda: _has_quorum(operations), ELECTION_TIMEOUT_SECONDS, "waiting for a quorum"
+        )
 
 
 def list_abandoned_addresses(operations: StackOperations) -> set[str]:
@@ -45,13 +84,16 @@ def list_abandoned_addresses(operations: StackOperations) -> set[str]:
     return {*get_last_effective_recovery(operations.read_state()).abandoned_addresses}
 
 
-def try_regain_quorum(operations: StackOperations, given_up: Collection[str] = ()) -> bool:
+def try_regain_quorum(
+    operations: StackOperations, given_up: Collection[str] = (), abandoned: Collection[str] = ()
+) -> bool:
     """Restart the members that do not respond, and return whether the cluster has a quorum again.
 
     These members may have the newest data. Raise CommandError if the user does not confirm a restart that could
-    disturb a working cluster. Members that are still starting are awaited instead, except for those in ``given_up``.
+    disturb a working cluster. Members that are still starting are awaited instead. The members in ``given_up`` are
+    neither restarted nor awaited, and the instance IDs in ``abandoned`` get only one attempt.
     """
-    if not _Revival(operations, given_up).restart_and_wait_for_quorum():
+    if not _Revival(operations, given_up, abandoned).restart_and_wait_for_quorum():
         for partition in operations.fetch_health_report().select_problems("partition"):
             operations.console.print(f"Warning: {partition}")
         return False
@@ -69,14 +111,25 @@ def try_regain_quorum(operations: StackOperations, given_up: Collection[str] = (
 class _Revival:
     """One attempt to bring the quorum back."""
 
-    def __init__(self, operations: StackOperations, given_up: Collection[str]) -> None:
-        self._operations, self._given_up = operations, given_up
+    def __init__(
+        self, operations: StackOperations, given_up: Collection[str], abandoned: Collection[str]
+    ) -> None:
+        self._operations = operations
+        self._given_up = given_up
+        self._abandoned = abandoned
         self._unusable = list_abandoned_addresses(operations)
-        """The addresses of the instances that must not start, and of those that EC2 could not restart."""
+        """The addresses of the instances that are not to be started, and of those that EC2 could not restart."""
         self._booted_at: dict[str, float] = {}
         """The monotonic time at which each restarted instance has booted, or should have, by address."""
+        self._spared: set[str] = set()
+        """The addresses of the members whose restart the user's confirmation does not cover."""
         self._assessment = operations.assess_cluster()
         """The latest assessment."""
+        self._unusable |= {
+            member.address
+            for member in self._assessment.members
+            if member.name in given_up and not member.is_responding
+        }
 
     def restart_and_wait_for_quorum(self) -> bool:
         """Restart the silent members unless starting ones bring the quorum back, and return whether there is one."""
@@ -126,7 +179,7 @@ class _Revival:
             batch := plan_revival(assessment, self._list_excluded_addresses())
         ):
             if batch.warning and not is_confirmed:
-                operations.print_and_confirm([batch.warning])
+                self._confirm_restarts(batch.warning, assessment)
                 is_confirmed = True
                 continue  # The user may have taken a long time, for example to open a firewall.
             members = batch.members[:1] if is_confirmed else batch.members
@@ -138,7 +191,8 @@ class _Revival:
                 continue
             gate.admit(disruption, is_confirmed=is_confirmed)
             instances = [member.instance for member in members if member.instance]
-            self._unusable |= {instance.address for instance in _restart_instances(operations, instances)}
+            failed = _restart_instances(operations, instances, self._abandoned)
+            self._unusable |= {instance.address for instance in failed}
             booted = [instance for instance in instances if instance.address not in self._unusable]
             self._booted_at |= {instance.address: time.monotonic() for instance in booted}
             # A member that was down during a revocation accepts the revoked client until it has the list.
@@ -149,13 +203,18 @@ class _Revival:
                 # The start may bring the quorum back, or reveal it, and so make the next restart unnecessary.
                 self._wait_for_starts(self._find_start_of_majority)
 
+    def _confirm_restarts(self, warning: str, assessment: Assessment) -> None:
+        """Ask whether the silent members may restart, although they may be serving. The answer covers no other."""
+        self._operations.confirm([warning], assessment, self._assess_cluster, _describe_restart_terms)
+        self._spared = {member.address for member in assessment.members if member.is_responding}
+
     def _assess_cluster(self) -> Assessment:
         self._assessment = self._operations.assess_cluster()
         return self._assessment
 
     def _list_excluded_addresses(self) -> set[str]:
         """Return the addresses of the instances that this attempt will not restart, or not again."""
-        return {*self._unusable, *self._booted_at}
+        return {*self._unusable, *self._booted_at, *self._spared}
 
     def _find_start_of_majority(self, assessment: Assessment) -> PendingStart | None:
         """Return the members that are seen to start, if they can bring the quorum back."""
@@ -208,6 +267,15 @@ class _Revival:
         )
 
 
+def _describe_restart_terms(assessment: Assessment) -> Terms:
+    silent = [
+        member.instance for member in assessment.members if member.instance and not member.is_responding
+    ]
+    restarts = [Consequence("restart", instance.id, instance.label) for instance in silent]
+    reasons = [] if assessment.quorum == Quorum.PRESENT else ["the stack's functions see no quorum"]
+    return Terms(restarts, reasons)
+
+
 def _has_quorum(operations: StackOperations) -> bool:
     return assess_cluster(operations.fetch_health_report()).quorum == Quorum.PRESENT
 
@@ -242,18 +310,60 @@ def _wait_for_quorum(
 
 
 def _restart_instances(
-    operations: StackOperations, instances: Collection[MemberInstance]
+    operations: StackOperations, instances: Collection[MemberInstance], abandoned: Collection[str]
 ) -> list[MemberInstance]:
     """Restart these instances, wait until they have booted, and return those that EC2 could not restart."""
-    control = operations.instances
     operations.console.print(
         f"Restarting {', '.join(instance.member for instance in instances)}. The data stays."
     )
-    failed = control.restart(instances)
-    booting = [instance for instance in instances if instance not in failed]
-    operations.wait_until(
-        lambda: all(status.state != UNREACHABLE for status in control.read_statuses(booting).values()),
-        BOOT_TIMEOUT_SECONDS,
-        "waiting for the instances to boot",
-    )
-    return failed
+    return _wait_for_boot(operations, instances, operations.instances.restart(instances, abandoned))
+
+
+def _wait_for_boot(
+    operations: StackOperations, instances: Collection[MemberInstance], refused: Collection[MemberInstance]
+) -> list[MemberInstance]:
+    """Wait for the instances whose start EC2 has not ``refused``, and return all that have failed to start.
+
+    EC2 can accept a start and then undo it, for example if the caller may not use the key of the volume.
+    """
+    failed = list(refused)
+    booting = [instance for instance in instances if instance not in refused]
+
+    for attempt in range(1, MAX_START_ATTEMPTS + 1):
+        stopped = _wait_until_booted_or_stopped(operations, booting)
+        stopped_ids = {instance.id for instance in stopped}
+        booting = [instance for instance in booting if instance.id in stopped_ids]
+        for instance in stopped:
+            reason = instance.state_reason or "EC2 gives no reason"
+            operations.console.print(f"{instance.label} is stopped again after its start: {reason}.")
+
+        if not booting or attempt == MAX_START_ATTEMPTS:
+            break
+        refused = operations.instances.start(booting)
+        failed += refused
+        booting = [instance for instance in booting if instance not in refused]
+
+    return [*failed, *booting]
+
+
+def _wait_until_booted_or_stopped(
+    operations: StackOperations, instances: Collection[MemberInstance]
+) -> list[MemberInstance]:
+    """Wait until the agent of each instance answers or the instance is stopped, and return the stopped ones."""
+    control = operations.instances
+    started_at = time.monotonic()
+    stopped = list[MemberInstance]()
+
+    def is_outcome_known() -> bool:
+        statuses = control.read_statuses(instances)
+        silent_ids = {instance.id for instance, status in statuses.items() if status.state == UNREACHABLE}
+        stopped.clear()
+        if silent_ids and time.monotonic() - started_at >= MIN_START_SECONDS:
+            current = control.list_instances()
+            stopped.extend(
+                instance for instance in current if instance.id in silent_ids and instance.is_stopped
+            )
+        return len(stopped) == len(silent_ids)
+
+    operations.wait_until(is_outcome_known, BOOT_TIMEOUT_SECONDS, "waiting for the instances to boot")
+    return stopped

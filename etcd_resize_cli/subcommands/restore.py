@@ -9,6 +9,7 @@ from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.recovery.preview import LEASES_AUTO
 from etcd_resize.planning.recovery.prefix_restore import check_prefix
+from etcd_resize.planning.recovery.snapshot_lineage import choose_snapshot_for_undo
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     find_project_stack,
     require_operable,
@@ -171,8 +172,7 @@ def _replace_lost_members(recovery: Recovery, lost_members: LostMembers) -> None
 def _print_undo_command(before: dict[str, int] | None, after: dict[str, int] | None) -> None:
     """Print the command that restores the last snapshot, but only if this restore is known to have taken one."""
     if before is not None and after and (taken := after.keys() - before.keys()):
-        # If members were stopped after a first snapshot, the second one can come from a member that lags.
-        newest = max(taken, key=lambda uri: (after[uri], uri))
+        newest = choose_snapshot_for_undo({uri: after[uri] for uri in taken})
         print(f"To undo this restore later, run:\n  etcd-resize restore {format_command(newest)}")
 
 

@@ -41,7 +41,8 @@ WRAPPERS = {
 """The functions that pass a disruptive call on, by the name of their file. Their callers are checked instead."""
 EXEMPTIONS = {
     "executor.py:send_stop_command_with_new_certificate": "A confirmed recovery stops the whole cluster.",
-    "recovery.py:_stop_instances_that_cannot_take_part": "A confirmed recovery stops the whole cluster.",
+    "old_cluster.py:stop_absent_instances": "A confirmed recovery stops the whole cluster.",
+    "instances.py:start": "It shares its retries with the stops, but only starts instances.",
     "fencing.py:stop_abandoned_instances": "The instances belong to a cluster that a recovery has replaced.",
     "fencing.py:_stop_abandoned_instances": "The instances belong to a cluster that a recovery has replaced.",
     "cluster_repair.py:terminate_instances_and_delete_their_stacks": "They have no member, or all are deleted.",

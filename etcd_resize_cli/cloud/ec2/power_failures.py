@@ -6,7 +6,7 @@ If the file cannot be read or written, nothing is remembered.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -17,7 +17,7 @@ from botocore.exceptions import ClientError, WaiterError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.errors import MalformedRecord
-from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE, MemberInstance
 from etcd_resize.model.formats.serialization import from_dict, parse_json_object, to_json
 from etcd_resize_cli.cloud.session.config_folder import get_config_root
 
@@ -78,6 +78,12 @@ def read(instance: str) -> PowerFailure | None:
     except (OSError, MalformedRecord):
         return None
     return failure if time.time() - failure.at < EVIDENCE_LIFETIME_SECONDS else None
+
+
+def is_stop_hopeless(instance: MemberInstance, failed_zones: Collection[str]) -> bool:
+    """Return whether an instance's zone has failed, or its last stop has."""
+    failure = read(instance.id)
+    return instance.zone in failed_zones or (failure is not None and failure.action == "stop")
 
 
 def _get_file(instance: str) -> Path:

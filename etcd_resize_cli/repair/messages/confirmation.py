@@ -6,10 +6,11 @@ The texts state only what the Lambda functions have found out. This module does 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from datetime import UTC, datetime
 
 from etcd_resize.errors import Problem
+from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.formats.text import format_name
 from etcd_resize.model.formats.versions import parse_version
 from etcd_resize.model.recovery.preview import (
@@ -20,10 +21,9 @@ from etcd_resize.model.recovery.preview import (
     RecoveryPreview,
     RecoverySource,
 )
+from etcd_resize.planning.recovery.stakes import REVISION_BUMP_VERSION
 from etcd_resize_cli.repair.messages.client_advice import MAX_NAMES_SHOWN
 
-REVISION_BUMP_VERSION = (3, 5, 10)
-"""The first version of etcd that can bump the revision in a restore. Only that notifies the watchers."""
 ETCD_USERS_NOTICES = {
     "replaced": "etcd's users and their passwords will be those of the snapshot.",
     "disabled": (
@@ -113,8 +113,8 @@ def describe_restore(
         )
     elif not preview.has_quorum:
         yield (
-            "The cluster has no quorum on the instances that answer, so a last snapshot can lack acknowledged writes,"
-            " and there may be none."
+            "The cluster has no quorum, so the last snapshot has the newest data of the members that answer. It lacks"
+            " what is gone, damaged or given up, and there may be none."
         )
     elif preview.legacy_members:
         yield (
@@ -177,6 +177,13 @@ def describe_quorum_recovery(
         else "Writes of any age may be lost."
     )
     yield f"{loss_warning}{_advise_on_watchers(version)}"
+
+
+def describe_stops(instances: Collection[MemberInstance]) -> Iterator[str]:
+    """Yield a line about the instances that the command stops through EC2, if there are any."""
+    if instances:
+        labels = ", ".join(instance.label for instance in instances)
+        yield f"These instances cannot take part, so they are stopped and replaced: {labels}."
 
 
 def _advise_on_watchers(version: str) -> str:

@@ -340,8 +340,9 @@ class StepExecutor:
         """
         state = self.stack.state
         # The instance has moved its discarded data aside.
-        if (recovery := state.recovery.with_rejoined_member(step.identity.address)) != state.recovery:
-            self.stack.lock.write_state(replace(state, recovery=recovery))
+        rejoined = state.with_rejoined_member(step.identity.address)
+        if rejoined != state:
+            self.stack.lock.write_state(rejoined)
         gateway.add_learner(step.identity.peer_url)
         try:
             self.stack.lock.check_held()

@@ -36,7 +36,9 @@ class DataCopy:
     member: str = ""
     """The name of the instance's member, or empty for a snapshot."""
     revision: int = 0
-    """The final revision of the data, or 0 if it is unknown. A lower bound does not count."""
+    """The revision of the data, or 0 if it is unknown."""
+    is_revision_lower_bound: bool = False
+    """Whether the data may have writes after ``revision``, for example in a log that etcd has not applied."""
     is_diverged: bool = False
     """Whether the data may belong to another history than the kept data, so that their revisions do not compare."""
     is_saved: bool = False
@@ -106,7 +108,7 @@ def judge_data(copies: Iterable[DataCopy], kept: KeptData, consent: Consent) -> 
     blocking = []
     for copy in copies:
         if reason := _find_reason(copy, kept, consent):
-            releases.append(Release(copy.key, reason, _get_revision(copy)))
+            releases.append(Release(copy.key, reason, _get_final_revision(copy)))
         else:
             blocking.append(copy)
 
@@ -119,7 +121,7 @@ def _find_reason(copy: DataCopy, kept: KeptData, consent: Consent) -> Reason | N
         return GONE
     if copy.is_saved or (kept.is_from_quorum and not copy.is_diverged):
         return SAVED
-    if not copy.is_diverged and 0 < _get_revision(copy) <= kept.revision:
+    if not copy.is_diverged and 0 < _get_final_revision(copy) <= kept.revision:
         return SAVED if kept.is_permanent else NO_NEWER
     if copy.is_damaged:
         return DAMAGED
@@ -138,8 +140,10 @@ def _still_holds(release: Release, copy: DataCopy) -> bool:
     return release.reason != NO_NEWER and not has_taken_writes
 
 
-def _get_revision(copy: DataCopy) -> int:
-    """Return the revision of a copy. An instance that has fallen silent still has the one that was stored for it."""
+def _get_final_revision(copy: DataCopy) -> int:
+    """Return the highest revision that a copy can have, or 0. A silent instance still has the one that was stored."""
+    if copy.is_revision_lower_bound:
+        return 0
     if copy.revision or not copy.earlier_release:
         return copy.revision
     return copy.earlier_release.revision

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
+from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import estimate_first_member_bytes, find_starting_members
 from etcd_resize.errors import (
@@ -24,7 +25,8 @@ from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
-from etcd_resize.model.records import BOOTSTRAPPING, State
+from etcd_resize.model.records import BOOTSTRAPPING, ManagedMember, State
+from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery.phases import Observation
 from etcd_resize.planning.recovery.plans import (
     SurvivingMembers,
@@ -33,7 +35,12 @@ from etcd_resize.planning.recovery.plans import (
     mark_unknown_if_unwritable,
 )
 from etcd_resize.planning.recovery.survivors import is_current_cluster
+from etcd_resize.recovery.last_members import read_last_known_members
 from etcd_resize.recovery.preparation import DataPreparation
+
+SILENCE_TIMEOUT_SECONDS = 10.0
+"""How long the agent of a running instance is asked again, before a recovery goes on without it or refuses."""
+SILENCE_RETRY_SECONDS = 2.0
 
 logger = logging.getLogger(__name__)
 
@@ -52,8 +59,10 @@ class RecoveryObserver:
 
     _stack: ManagedStack
     _preparation: DataPreparation
-    _given_up: Collection[str]
+    _request: RecoveryRequest
     _termination_cache: dict[str, bool] = field(default_factory=dict)
+    _silent_instances: set[str] = field(default_factory=set)
+    """The instances whose agents have stayed silent for a whole timeout, and are not awaited again."""
 
     def observe_and_check_recoverable(self, state: State) -> Observation:
         """Observe the cluster and its instances, and raise Refused if a repair or restore is impossible.
@@ -62,11 +71,7 @@ class RecoveryObserver:
         them. The cluster must also have no members outside this stack. A restore of a working cluster needs
         administrative access to etcd.
         """
-        observation = self._preparation.retry(
-            lambda: Observation(
-                self._read_view_and_check_no_foreign_members(state), self.read_instance_statuses(state)
-            )
-        )
+        observation = self._preparation.retry(lambda: self._observe(state))
         is_restore, has_quorum = bool(self._preparation.requested_snapshot), observation.has_quorum
         # A restore needs no data from an instance without an agent, so the command can stop it through EC2.
         running_members = (
@@ -82,31 +87,80 @@ class RecoveryObserver:
             self._stack.connect_to_endpoints(state.endpoints).authorize()
         if state.recovery.phase == BOOTSTRAPPING:
             return replace(observation, first_member_bytes=estimate_first_member_bytes(self._stack, state))
-        if is_restore or has_quorum or not state.cluster_id:
+        if not state.cluster_id or (has_quorum and not is_restore):
             return observation
-        return replace(
-            observation, pending_start=find_starting_members(self._stack, observation.view, self._given_up)
+
+        if not state.recovery.unfinished:
+            divergences = self._preparation.retry(
+                lambda: find_divergences(self._stack, state, observation.view)
+            )
+            observation = replace(observation, divergences=divergences)
+        if is_restore:
+            return observation
+        pending_start = find_starting_members(self._stack, observation.view, self._request.give_up)
+        return replace(observation, pending_start=pending_start)
+
+    def _observe(self, state: State) -> Observation:
+        """Read the cluster and its instances. A cluster whose members seem to run is asked twice for its quorum."""
+        view = self._read_view_and_check_no_foreign_members(state)
+        survivors = self.read_instance_statuses(state)
+
+        statuses = map(survivors.get_instance_status, survivors.responding_members)
+        is_any_running = any(
+            status.joined and not (status.stopped or status.fatal_error) for status in statuses
         )
+        if view is None and is_any_running:
+            self._stack.services.clock.sleep(SILENCE_RETRY_SECONDS)
+            view = self._read_view_and_check_no_foreign_members(state)
+        return Observation(view, survivors)
 
     def read_instance_statuses(self, state: State) -> SurvivingMembers:
+        """Return the status of each member's instance, and ask an agent again for a while if it misses a request."""
+        clock = self._stack.services.clock
+        deadline = clock.monotonic() + SILENCE_TIMEOUT_SECONDS
+        survivors = self._read_instance_statuses_once(state.members)
+        self._silent_instances.difference_update(managed.instance for managed in survivors.responding_members)
+
+        while awaited := self._list_awaited_members(survivors):
+            if clock.monotonic() >= deadline:
+                self._silent_instances.update(managed.instance for managed in awaited)
+                break
+            clock.sleep(SILENCE_RETRY_SECONDS)
+            survivors = survivors.with_later_statuses(self._read_instance_statuses_once(awaited))
+        return survivors
+
+    def _list_awaited_members(self, survivors: SurvivingMembers) -> tuple[ManagedMember, ...]:
+        """Return the members whose agents are silent on a running instance, unless they are known to stay so."""
+        request = self._request
+        hopeless = {*self._silent_instances, *request.unstopped_instances, *request.abandoned_instances}
+        return tuple(
+            managed
+            for managed in survivors.members
+            if survivors.get_instance_status(managed).state == UNREACHABLE
+            and not survivors.is_instance_stopped(managed)
+            and managed.instance not in hopeless
+            and managed.name not in request.give_up
+        )
+
+    def _read_instance_statuses_once(self, members: tuple[ManagedMember, ...]) -> SurvivingMembers:
         """Return the status of each member's instance, and EC2's state of the instances that are not ready."""
         services = self._stack.services
-        reported = services.proxy.get_instance_statuses(managed.identity for managed in state.members)
+        reported = services.proxy.get_instance_statuses(managed.identity for managed in members)
         statuses = {identity: mark_unknown_if_unwritable(status) for identity, status in reported.items()}
-        for managed in state.members:
+        for managed in members:
             # The agent that answers in place of a terminated instance runs on a foreign one, and gets no command.
             if statuses[managed.identity].state != UNREACHABLE and self._is_terminated(managed.instance):
                 statuses[managed.identity] = InstanceStatus()
         ec2_statuses = {
             managed.instance: services.instances.get_state_and_scheduled_stop(managed.instance)
-            for managed in state.members
+            for managed in members
             if statuses[managed.identity].state != READY and managed.instance
         }
         ec2_states = {
             instance: "shutting-down" if status.is_shutting_down else status.state
             for instance, status in ec2_statuses.items()
         }
-        return SurvivingMembers(state.members, statuses, ec2_states)
+        return SurvivingMembers(members, statuses, ec2_states)
 
     def _is_terminated(self, instance: str) -> bool:
         """Return whether EC2 is known to have finished terminating an instance. Each instance is looked up once."""
@@ -132,7 +186,7 @@ class RecoveryObserver:
         if view and not (is_current_cluster(state, view) or _is_resumable_cluster(state, view)):
             view = None
         if view is None and (
-            other_endpoints := [*state.external_endpoints, *self._get_client_urls_from_snapshot()]
+            other_endpoints := [*state.external_endpoints, *self._get_client_urls_from_snapshot(state)]
         ):
             view = self.try_read_cluster_view(other_endpoints)
             # Another cluster now has these addresses.
@@ -157,16 +211,13 @@ class RecoveryObserver:
         check_no_foreign_members(foreign_members, has_quorum=has_quorum)
         return view
 
-    def _get_client_urls_from_snapshot(self) -> list[str]:
+    def _get_client_urls_from_snapshot(self, state: State) -> list[str]:
         """Return the client URLs of the members that a snapshot lists.
 
         A restore uses the requested snapshot, and a repair uses the newest one.
         """
-        members = (
-            self._preparation.requested_snapshot.members
-            if self._preparation.requested_snapshot
-            else self._preparation.restore_sources.read_newest_snapshot_members()
-        )
+        requested = self._preparation.requested_snapshot
+        members = requested.members if requested else read_last_known_members(self._stack, state)
         tls = self._stack.settings.tls_settings is not None
         return [build_client_url(text.partition("@")[2], tls=tls) for text in members]
 

@@ -15,18 +15,16 @@ from etcd_resize.engine.recovery.failed_calls import retry_failed_calls
 from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.engine.recovery.snapshot_validation import RestoreSources
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import Refused, UnusableSource
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.errors import Refused
+from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Wait
 from etcd_resize.model.records import RecoveryRecord, State
-from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.patroni import get_demotion_wait
 from etcd_resize.planning.recovery.phases import PreparedData, is_continuation
 from etcd_resize.planning.recovery.plans import SurvivingMembers
-from etcd_resize.planning.recovery.survivors import find_abandoned_members, find_members_with_data
 
 _T = TypeVar("_T")
 
@@ -60,6 +58,10 @@ class DataPreparation:
         if request.snapshot and is_continuation(state, request) and state.recovery.snapshot:
             # A new search of the live data would disturb the member that is already starting from this file.
             self.requested_snapshot, self.lease_summary = state.recovery.snapshot, request.confirmed_summary
+        elif request.snapshot and request.is_second_look:
+            self.requested_snapshot = self.retry(
+                lambda: self._services.restore_folder.describe_snapshot(request.snapshot)
+            )
         elif request.snapshot:
             self.prepare_requested_snapshot()
 
@@ -106,49 +108,6 @@ class DataPreparation:
         )
         if is_required and can_upload and not is_resumed:
             self._services.restore_folder.check_writable(self._stack.cluster)
-
-    def take_final_snapshot(self, survivors: SurvivingMembers, old_view: ClusterView | None) -> None:
-        """Store the newest data of the stopped members as a final snapshot.
-
-        The member with the highest revision has all acknowledged writes, because a member applies a write before it
-        acknowledges it. Among members with the same revision, the leader is preferred, because it has the most of
-        what has no revision: leases and users. A member that an earlier recovery has abandoned comes last, because it
-        has the data of an earlier cluster. One that etcd has named corrupt comes just before it.
-        """
-        leader = old_view.leader.name if old_view and old_view.leader else ""
-        members = find_members_with_data(self._stack.state, survivors)
-        statuses = {name: survivors.statuses[member.identity] for name, member in members.items()}
-        abandoned = find_abandoned_members(self._stack.state)
-        corrupt = (
-            {member.name for member in filter(old_view.is_named_corrupt, old_view.members)}
-            if old_view
-            else set()
-        )
-        newest = max(
-            statuses,
-            key=lambda name: (
-                name not in abandoned,
-                name not in corrupt,
-                statuses[name].revision,
-                name == leader,
-            ),
-            default="",
-        )
-        if not newest or newest in survivors.legacy_member_names:
-            raise UnusableSource(
-                "no instance can upload the newest data", "see docs/incidents/manual-repair.md"
-            )
-        name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)
-        name = snapshot_names.format_name(name_prefix, statuses[newest].revision, newest)
-        upload = self.retry(
-            lambda: self.member_data.upload_stopped_database(members[newest], statuses[newest].revision)
-        )
-        uri = self.retry(
-            lambda: self._services.restore_folder.verify_and_store_snapshot(
-                self._stack.cluster, name, upload.uris, statuses[newest].version, upload.md5
-            )
-        )
-        logger.info("snapshot from %s: %s", newest, uri)
 
     def wait_for_patroni_demotion(self, data: PreparedData, stopped_at: float) -> None:
         """Keep etcd down until the Patroni clusters that are not paused have demoted their primaries.

@@ -11,15 +11,20 @@ from etcd_resize.engine.recovery.failed_calls import is_failed_call
 from etcd_resize.engine.recovery.member_data import UploadFailed
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused, Retryable
+from etcd_resize.model.data_verdict import GIVEN_UP, DataVerdict
+from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import State
+from etcd_resize.model.recovery.consent import RecoveryTerms
 from etcd_resize.model.recovery.preview import RecoveryPreview
 from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.access.users import get_reserved_user_names
+from etcd_resize.planning.recovery.consent import build_consent
 from etcd_resize.planning.recovery.durations import estimate_downtime_seconds
 from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.phases import (
     Observation,
+    find_obstacle_to_rebuild,
     is_current_cluster_working,
     should_continue_bootstrap,
     should_resume_old_cluster,
@@ -28,9 +33,10 @@ from etcd_resize.planning.recovery.plans import find_running_members, has_quorum
 from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
 from etcd_resize.planning.recovery.survivors import (
     check_some_disk_has_room,
-    find_intact_majority_error,
     find_members_with_data,
 )
+from etcd_resize.recovery.last_snapshot import LastSnapshot
+from etcd_resize.recovery.locking import observe_terms
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.sources import KEEP_LEASES_REMEDY, RepairSources
@@ -47,7 +53,7 @@ class RecoveryPreviewer:
     def build_reply(self, state: State) -> RecoveryReply:
         """Observe the cluster, and return the reply to the dry run."""
         snapshot = self._preparation.requested_snapshot
-        observer = RecoveryObserver(self._stack, self._preparation, self._request.give_up)
+        observer = RecoveryObserver(self._stack, self._preparation, self._request)
         try:
             observation = observer.observe_and_check_recoverable(state)
         except WorksElsewhere:
@@ -58,6 +64,21 @@ class RecoveryPreviewer:
             return self._preview_restore(state, observation, snapshot)
         return {"Outlook": self._preview_repair(state, observation)}
 
+    def _build_terms(self, state: State, observation: Observation, verdict: DataVerdict) -> RecoveryTerms:
+        """Return what a confirmation of the preview covers."""
+        terms = observe_terms(self._stack, self._request, state, observation)
+        # Without a quorum, the revisions can still change, so all that the user has given up may be lost.
+        consent = build_consent(self._request, state)
+        lost = {*consent.given_up, *consent.abandoned}
+        if terms.has_quorum:
+            lost &= set(verdict.list_keys(GIVEN_UP))
+
+        return replace(
+            terms,
+            lost=tuple(sorted(lost)),
+            ready_instances=tuple(managed.instance for managed in observation.survivors.responding_members),
+        )
+
     def _preview_restore(
         self, state: State, observation: Observation, snapshot: RestoreSnapshot
     ) -> RecoveryReply:
@@ -66,7 +87,12 @@ class RecoveryPreviewer:
         The reply also says what happens to etcd's users. They are "replaced" by those of the snapshot, or "disabled"
         because the snapshot predates authentication.
         """
-        view, survivors = observation.view, observation.survivors
+        view = observation.view
+        survivors = observation.survivors
+        verdict = LastSnapshot(self._stack, self._request, self._preparation).forecast_verdict(
+            state, observation
+        )
+        terms = self._build_terms(state, observation, verdict)
         self._preparation.check_final_snapshot_can_be_uploaded(
             state.recovery, survivors, has_quorum=observation.has_quorum
         )
@@ -79,19 +105,21 @@ class RecoveryPreviewer:
         is_staged = bool(choose_staging_member(state, view, survivors, snapshot, StagingProgress()))
         preview = RecoveryPreview(
             self._preparation.lease_summary,
-            bool(view and has_quorum_without_unreachable(view, survivors)),
+            bool(view and terms.has_quorum and has_quorum_without_unreachable(view, survivors)),
             survivors.legacy_member_names,
             vanishing_users=self._find_vanishing_users(state) if observation.has_quorum else None,
             downtime_seconds=estimate_downtime_seconds(
                 observation, snapshot, self._preparation.lease_summary, is_staged=is_staged
             ),
+            terms=terms,
         )
-        if observation.has_quorum and not preview.has_quorum:
+        if terms.has_quorum and not preview.has_quorum:
             running = find_running_members(view, survivors)
             silent = sorted(
                 managed.name for managed in running if managed not in survivors.responding_members
             )
-            preview = replace(preview, silent_serving_members=tuple(silent))
+            terms = replace(terms, has_early_snapshot=bool(silent))
+            preview = replace(preview, silent_serving_members=tuple(silent), terms=terms)
         return {"Revision": str(snapshot.revision), "Users": users, "Outlook": preview}
 
     def _find_vanishing_users(self, state: State) -> tuple[str, ...] | None:
@@ -122,35 +150,39 @@ class RecoveryPreviewer:
             or should_resume_old_cluster(state, observation)
             or should_continue_bootstrap(state, observation, self._request)
         ):
-            return RecoveryPreview(has_quorum=True, legacy_members=survivors.legacy_member_names)
-        if observation.pending_start:
-            raise Refused.from_problem(observation.pending_start.problem)
-        if error := find_intact_majority_error(state, observation.view, survivors, self._request.give_up):
+            terms = self._build_terms(state, observation, DataVerdict())
+            return RecoveryPreview(has_quorum=True, legacy_members=survivors.legacy_member_names, terms=terms)
+
+        if error := find_obstacle_to_rebuild(state, observation, self._request):
             raise error
         check_some_disk_has_room(survivors, self._request.give_up)
-        ranking = RepairSources(self._stack, self._request, self._preparation).rank(
-            state, survivors, view=observation.view
-        )
-        sources, lease_summary = list(ranking.sources), ranking.lease_summary
-        if sources and (best := sources[0]).member and self._preparation.needs_upload(best.member, survivors):
-            try:
-                _, lease_summary = self._preparation.upload_and_revoke_leases(
-                    find_members_with_data(state, survivors)[best.member]
-                )
-                sources[0] = replace(
-                    best, complete_until=max(best.complete_until, lease_summary.last_report_time)
-                )
-            except (Refused, Retryable) as reason:
-                # If the subnet or the KMS key blocks the upload, the leases stay, and the confirmation says so.
-                if is_failed_call(reason) and not (
-                    isinstance(reason, UploadFailed) or reason.problem.kind == "key"
-                ):
-                    remedy = f"{reason.problem.remedy or RETRY_LATER_REMEDY}. {KEEP_LEASES_REMEDY}"
-                    raise reason.with_remedy(remedy) from reason
-                sources[0] = replace(best, problem=str(reason))
-        return RecoveryPreview(
-            lease_summary,
+
+        ranking = RepairSources(self._stack, self._request, self._preparation).rank(state, observation)
+        preview = RecoveryPreview(
+            ranking.lease_summary,
             legacy_members=survivors.legacy_member_names,
-            sources=tuple(sources),
+            sources=ranking.sources,
             unusable_members=ranking.unusable_members,
+            terms=self._build_terms(state, observation, ranking.verdict),
         )
+
+        member = preview.sources[0].member if preview.sources else ""
+        if member and self._preparation.needs_upload(member, survivors) and not self._request.is_second_look:
+            return self._add_leases_of_member(preview, find_members_with_data(state, survivors)[member])
+        return preview
+
+    def _add_leases_of_member(self, preview: RecoveryPreview, member: DesiredMember) -> RecoveryPreview:
+        """Make the member from which the repair would start upload its database, and summarize its leases."""
+        best, *others = preview.sources
+        try:
+            _, lease_summary = self._preparation.upload_and_revoke_leases(member)
+        except (Refused, Retryable) as reason:
+            # If the subnet or the KMS key blocks the upload, the leases stay, and the confirmation says so.
+            is_upload_blocked = isinstance(reason, UploadFailed) or reason.problem.kind == "key"
+            if is_failed_call(reason) and not is_upload_blocked:
+                remedy = f"{reason.problem.remedy or RETRY_LATER_REMEDY}. {KEEP_LEASES_REMEDY}"
+                raise reason.with_remedy(remedy) from reason
+            return replace(preview, sources=(replace(best, problem=str(reason)), *others))
+
+        best = replace(best, complete_until=max(best.complete_until, lease_summary.last_report_time))
+        return replace(preview, lease_summary=lease_summary, sources=(best, *others))

@@ -21,7 +21,6 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from typing import Any
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterProperties, Request
 from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
 from etcd_resize.engine.dns.publisher import DnsPublisher
@@ -42,34 +41,40 @@ from etcd_resize.errors import (
     Unfinished,
     UnusableSource,
 )
-from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.instance_status import READY, RESTORE_FAILED_PREFIX, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember
-from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd, Wait
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, StopEtcd, Wait
 from etcd_resize.model.records import IDLE, RecoveryRecord, State
+from etcd_resize.model.recovery.consent import DataAtRisk, GiveUpOffer, find_offer
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
-from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS, is_recovery_running
+from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize.planning.health.startup import is_first_member_merely_slow
 from etcd_resize.planning.recovery import phases, staging
+from etcd_resize.planning.recovery.consent import bind_names_to_instances, describe_offer
 from etcd_resize.planning.recovery.data_loss import (
     REPEAT_ADVICE,
-    find_blocking_sources,
     is_evidence,
-    record_failure,
 )
 from etcd_resize.planning.recovery.fencing import find_instances_to_leave_running
 from etcd_resize.planning.recovery.phases import Observation, PreparedData, RecoveryProgress
 from etcd_resize.planning.recovery.plans import SurvivingMembers, plan_stop_members
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
+from etcd_resize.planning.recovery.stakes import is_before_point_of_no_return
 from etcd_resize.planning.recovery.survivors import (
-    find_members_with_data,
     indicates_damaged_data,
     indicates_host_problem,
     may_indicate_damaged_data,
 )
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
+from etcd_resize.recovery.last_snapshot import LastSnapshot
+from etcd_resize.recovery.locking import (
+    build_lock_request,
+    check_confirmation_holds,
+    check_no_other_recovery_runs,
+)
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere, check_stack_owns_cluster
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.preview import RecoveryPreviewer
@@ -89,31 +94,51 @@ def handle_recovery_request(services: Services, event: Mapping[str, Any], budget
 
 def _preview_or_run_recovery(services: Services, event: Mapping[str, Any], budget: float) -> RecoveryReply:
     try:
-        request, deadline = from_dict(RecoveryRequest, event), services.clock.monotonic() + budget
-        stack = ManagedStack(services, request.stack)
-        state = backfill_recovery_phase(stack.reload_state_and_check_ready_for_change(is_recovery=True))
-        _check_no_other_recovery_runs(state, request, services.clock.time())
-        check_stack_owns_cluster(stack)
-        if stack.authority:
-            stack.authority.check_can_sign()  # Otherwise, not even an undo could send its commands.
-        preparation = DataPreparation(stack, state, request, deadline)
-        if request.dry_run:
-            return RecoveryPreviewer(stack, request, preparation).build_reply(state)
-        return _RecoveryProcedure(stack, request, preparation, deadline).run(state)
-    except (GaveUp, Unfinished) as reason:
-        logger.warning("%s", text := str(reason))
-        return {"Unfinished": text} if isinstance(reason, Unfinished) else {"Refused": text}
+        request = from_dict(RecoveryRequest, event)
     except EtcdResizeError as reason:
         return {"Refused": str(reason)}
 
+    try:
+        return _serve_request(services, request, services.clock.monotonic() + budget)
+    except Unfinished as reason:
+        logger.warning("%s", reason)
+        return {"Unfinished": str(reason)}
+    except EtcdResizeError as reason:
+        if isinstance(reason, GaveUp):
+            logger.warning("%s", reason)
+        return _build_refusal_reply(request, reason)
 
-def _check_no_other_recovery_runs(state: State, request: RecoveryRequest, now: float) -> None:
-    """Raise Refused if another run of the command has written a heartbeat recently."""
-    if is_recovery_running(state, now) and state.recovery.run_id != request.run_id:
-        raise Refused(
-            "another etcd-resize repair or restore is running, or has just ended",
-            "run this again in a minute",
-        )
+
+def _serve_request(services: Services, request: RecoveryRequest, deadline: float) -> RecoveryReply:
+    stack = ManagedStack(services, request.stack)
+    state = backfill_recovery_phase(stack.reload_state_and_check_ready_for_change(is_recovery=True))
+    check_no_other_recovery_runs(state, request, services.clock.time())
+    check_stack_owns_cluster(stack)
+    if stack.authority:
+        stack.authority.check_can_sign()  # Otherwise, not even an undo could send its commands.
+
+    request = bind_names_to_instances(request, state)
+    preparation = DataPreparation(stack, state, request, deadline)
+    if request.dry_run:
+        return RecoveryPreviewer(stack, request, preparation).build_reply(state)
+    return _RecoveryProcedure(stack, request, preparation, deadline).run(state)
+
+
+def _build_refusal_reply(request: RecoveryRequest, reason: EtcdResizeError) -> RecoveryReply:
+    """Return the reply for an error. An offer to give data up is also put into words, for the earlier commands."""
+    offer = find_offer(reason)
+    if offer is None:
+        return {"Refused": str(reason)}
+
+    offer = replace(offer, refusal=str(reason))
+    text = describe_offer(
+        offer,
+        snapshot=request.snapshot,
+        give_up=request.give_up,
+        abandon=request.abandoned_instances,
+        leases=request.leases,
+    )
+    return {"Refused": text, "Offer": offer}
 
 
 class _RecoveryProcedure:
@@ -127,11 +152,14 @@ class _RecoveryProcedure:
     ) -> None:
         self._stack, self._request, self._preparation, self._deadline = stack, request, preparation, deadline
         self._clock = stack.services.clock
-        self._observer = RecoveryObserver(stack, preparation, request.give_up)
+        self._observer = RecoveryObserver(stack, preparation, request)
         self._sources = RepairSources(stack, request, preparation)
+        self._last_snapshot = LastSnapshot(stack, request, preparation)
         self._progress = RecoveryProgress(preparation.requested_snapshot)
         self._old_view: ClusterView | None = None
         """The view of the cluster from before its members were stopped."""
+        self._has_snapshot_from_quorum = False
+        """Whether this invocation has taken the last snapshot of a restore before the stop."""
         self._stopped_at = 0.0
         """The time at which the members were last seen to have stopped, in monotonic seconds."""
         self._failed_source: RecoverySource | None = None
@@ -145,7 +173,7 @@ class _RecoveryProcedure:
         try:
             # A refusal must not take the lock from an update.
             self._observation = self._observer.observe_and_check_recoverable(state)
-            self._check_no_update_has_begun(state, self._observation)
+            check_confirmation_holds(self._stack, self._request, self._observation)
         except WorksElsewhere as reason:
             if self._request.snapshot:
                 raise
@@ -169,20 +197,21 @@ class _RecoveryProcedure:
                 # A second restore could discard what clients have written to the new cluster.
                 advice = FINISH_ADVICE if phases.has_new_cluster(self._stack.state) else REPEAT_ADVICE
                 error = error.with_remedy(f"{reason.problem.remedy or RETRY_LATER_REMEDY}. {advice}")
-            if self._failed_source and is_evidence(reason):
+            if self._failed_source and is_evidence(reason) and not find_offer(reason):
                 return {"Refused": str(error), "FailedSource": self._failed_source}
             raise error from reason
 
     def _apply_steps_until_reply(self) -> RecoveryReply:
         """Decide and apply one step after the other, until a step returns the reply."""
         handlers: dict[type, Callable[[Any], RecoveryReply | None]] = {
-            Refuse: self._refuse,
+            phases.RefuseRebuild: self._refuse,
             phases.ReportLostMembers: lambda _: self._build_replace_reply(self._observation.view),
             phases.StageData: self._stage_data,
             phases.BeginRecovery: self._begin_recovery,
             phases.StopMembers: lambda _: self._preparation.retry(self._stop_members),
             phases.TakeFinalSnapshot: self._take_final_snapshot,
             phases.PrepareData: self._prepare_data,
+            phases.RecheckMembers: self._recheck_members,
             phases.ReportNoData: self._report_no_data,
             phases.AwaitNewInstances: self._await_new_instances,
             phases.ChooseBootstrapMember: self._choose_bootstrap_member,
@@ -192,6 +221,8 @@ class _RecoveryProcedure:
             phases.ResumeOldCluster: self._resume_old_cluster_and_observe,
         }
         self._observation = self._observer.observe_and_check_recoverable(self._stack.state)
+        check_confirmation_holds(self._stack, self._request, self._observation)
+
         while True:
             state = self._stack.state
             step = phases.decide_next_step(state, self._observation, self._request, self._progress)
@@ -203,8 +234,8 @@ class _RecoveryProcedure:
 
     # --- Steps before the point of no return ---
 
-    def _refuse(self, step: Refuse) -> None:
-        raise Refused(step.reason, step.remedy)
+    def _refuse(self, step: phases.RefuseRebuild) -> None:
+        raise step.error
 
     def _stage_data(self, step: phases.StageData) -> None:
         """Make a member build the new data. That can take minutes, so then check the snapshot and the cluster again."""
@@ -227,47 +258,35 @@ class _RecoveryProcedure:
         )
         self._observation = self._observer.observe_and_check_recoverable(state)
 
-    def _begin_recovery(self, step: phases.BeginRecovery) -> None:
+    def _begin_recovery(self, _: phases.BeginRecovery) -> None:
         """Check that the uploads will be permitted, and store that the members are about to be stopped.
 
         Instances of release 0.5 cannot upload their data, so their final snapshot is taken here, while etcd runs.
         """
-        state, view, survivors = self._stack.state, self._observation.view, self._observation.survivors
-        needs_final_snapshot, self._old_view = step.needs_final_snapshot, view
+        state = self._stack.state
+        observation = self._observation
+        view = self._old_view = observation.view
+
         if self._request.snapshot:
             self._preparation.check_final_snapshot_can_be_uploaded(
-                state.recovery, survivors, has_quorum=self._observation.has_quorum
+                state.recovery, observation.survivors, has_quorum=observation.has_quorum
             )
         else:
-            self._sources.check_source_can_be_uploaded(state, survivors)
-        if view and view.has_quorum and survivors.legacy_member_names:
+            self._sources.check_source_can_be_uploaded(state, observation)
+
+        if (
+            view
+            and phases.has_latest_quorum(state, observation)
+            and observation.survivors.legacy_member_names
+        ):
             gateway = self._stack.connect_to_endpoints(state.endpoints)
             take_snapshot(self._stack, gateway, choose_snapshot_source(view), last=True)
-            needs_final_snapshot = False
+            self._has_snapshot_from_quorum = True
+
         state = replace(state, recovery=self._backfill_record(state.recovery))
-        self._check_no_update_has_begun(state, self._observation)
-        self._write_state_with_heartbeat(
-            phases.enter_stopping(state, self._observation, self._request.run_id)
-        )
-        self._progress = replace(self._progress, has_begun=True, needs_final_snapshot=needs_final_snapshot)
-
-    def _check_no_update_has_begun(self, state: State, observation: Observation) -> None:
-        """Raise Refused if a restore would stop a working cluster while its stack is being updated.
-
-        Updates are refused only from the phase ``stopping`` on. One that began earlier would fail at ``Cluster``, and
-        its rollback would take the lock while the members are stopped. The stack's status can be outdated or
-        unavailable, and not every update changes the settings, so both are checked.
-        """
-        if state.recovery.unfinished or not (self._request.snapshot and observation.has_quorum):
-            return
-        stack, status = self._stack, StackStatus.UNKNOWN
-        try:
-            status = stack.services.stacks.describe(stack.name).status
-        except Refused as reason:  # An outage of CloudFormation must not block a restore.
-            logger.warning("cannot read the status of the stack: %s", reason)
-        has_new_settings = stack.services.state_store.read_settings(stack.prefix) != stack.stored_settings
-        if has_new_settings or status.is_changing:
-            raise Refused("a change of the stack has begun", "run this again when it has finished")
+        check_confirmation_holds(self._stack, self._request, observation)
+        self._write_state_with_heartbeat(phases.enter_stopping(state, observation, self._request.run_id))
+        self._progress = replace(self._progress, has_begun=True)
 
     def _stop_members(self) -> None:
         """Stop the etcd of all members, and wait until each has stopped or its instance is down."""
@@ -296,31 +315,12 @@ class _RecoveryProcedure:
         self._write_state_with_heartbeat(phases.enter_stopped(self._stack.state))
 
     def _take_final_snapshot(self, _: phases.TakeFinalSnapshot) -> None:
-        """Save the members' data.
-
-        A failure ends the restore, unless the cluster had no quorum, and the data is unusable or given up.
-        """
-        try:
-            self._preparation.take_final_snapshot(self._observation.survivors, self._old_view)
-        except (Refused, Retryable) as reason:
-            if self._stack.state.recovery.paused_instances:
-                raise reason.with_context("cannot take the last snapshot") from reason
-            if self._request.requires_final_snapshot or (self._old_view and self._old_view.has_quorum):
-                raise reason.with_context(
-                    f"cannot take the last snapshot, so nothing was restored (if the cluster stays down,"
-                    f" {REPAIR_COMMAND} starts it with its data)"
-                ) from reason
-            names = sorted(find_members_with_data(self._stack.state, self._observation.survivors))
-            unsaved = [record_failure(RecoverySource(name), reason) for name in names]
-            if find_blocking_sources(None, unsaved, self._request.give_up):
-                raise Refused(
-                    f"cannot take the last snapshot, so nothing was restored: {reason.problem.text}",
-                    f"{reason.problem.remedy or RETRY_LATER_REMEDY}. A restore into a new stack, with --stack, leaves"
-                    " the members' data alone. To lose that data for good instead, repeat this command with"
-                    f" --give-up {','.join(names)}",
-                ) from reason
-            logger.warning("there is no last snapshot: %s", reason)
-        self._progress = replace(self._progress, needs_final_snapshot=False)
+        """Save the members' data, and get the data gate's permission to replace it."""
+        if self._has_snapshot_from_quorum:
+            verdict = self._last_snapshot.judge_snapshot_from_quorum(self._stack.state, self._observation)
+        else:
+            verdict = self._last_snapshot.save_and_judge(self._observation, self._old_view)
+        self._progress = replace(self._progress, verdict=verdict)
 
     def _prepare_data(self, _: phases.PrepareData) -> None:
         """Choose the data for the new cluster, and keep etcd down for as long as Patroni needs."""
@@ -332,13 +332,31 @@ class _RecoveryProcedure:
                 staged_revision=self._progress.staging.revision,
             )
         else:
-            data = self._sources.choose_and_prepare(
-                self._stack.state, self._observation.survivors, self._progress.failed_members
+            data, verdict = self._sources.choose_and_prepare(
+                self._stack.state, self._observation, self._progress.failed_members
             )
+            self._progress = replace(self._progress, verdict=verdict)
         self._failed_source = None
+
         if self._observation.survivors.responding_members:  # New instances take longer to boot.
             preparation.wait_for_patroni_demotion(data, self._stopped_at)
-        self._progress = replace(self._progress, data=data)
+        self._progress = replace(self._progress, data=data, are_members_rechecked=False)
+
+    def _recheck_members(self, _: phases.RecheckMembers) -> None:
+        """Go back to the phase ``stopping`` if the gate's verdict rests on an instance that has changed since."""
+        survivors = self._poll_instances()
+        if phases.has_absent_member_changed(self._observation.survivors, survivors):
+            self._stop_members_again(survivors, None)
+        else:
+            self._progress = replace(self._progress, are_members_rechecked=True)
+
+    def _stop_members_again(self, survivors: SurvivingMembers, verdict: DataVerdict | None) -> None:
+        """Enter the phase ``stopping`` once more. Unless ``verdict`` still holds, the gate is then asked again."""
+        self._observation = Observation(None, survivors)
+        self._progress = replace(self._progress, data=None, verdict=verdict)
+        self._write_state_with_heartbeat(
+            phases.enter_stopping(self._stack.state, self._observation, self._request.run_id)
+        )
 
     def _report_no_data(self, step: phases.ReportNoData) -> RecoveryReply:
         # Without any data, the recovery must end, because an unfinished one forbids deleting the stack.
@@ -349,7 +367,7 @@ class _RecoveryProcedure:
     def _choose_bootstrap_member(self, step: phases.ChooseBootstrapMember) -> None:
         self._write_state_with_heartbeat(
             phases.enter_bootstrapping(
-                self._stack.state, self._observation.survivors, self._data, step.member, self._clock.time()
+                self._stack.state, self._observation.survivors, self._data, step, self._clock.time()
             )
         )
 
@@ -359,10 +377,10 @@ class _RecoveryProcedure:
 
     # --- Steps that start the new cluster ---
 
-    def _await_new_instances(self, _: phases.AwaitNewInstances) -> RecoveryReply:
+    def _await_new_instances(self, step: phases.AwaitNewInstances) -> RecoveryReply:
         self._write_state_with_heartbeat(
             phases.enter_replacing(
-                self._stack.state, self._observation.survivors, self._data, self._clock.time()
+                self._stack.state, self._observation.survivors, self._data, step, self._clock.time()
             )
         )
         return {"Replace": "all"}
@@ -387,7 +405,10 @@ class _RecoveryProcedure:
         keeps the members that are down, so that the next update unprotects their instances.
         """
         previous_state = self._stack.state
-        executor = replace(self._executor, request=self._build_cluster_request(previous_state, step.members))
+        executor = replace(
+            self._executor,
+            request=build_lock_request(self._stack, self._request, previous_state, step.members),
+        )
         # Stopping may have taken minutes.
         elapsed_seconds = self._clock.time() - previous_state.lock.started_at
         try:
@@ -422,8 +443,8 @@ class _RecoveryProcedure:
         )
         view = self._stack.connect_to_endpoints(self._stack.state.endpoints).view()
         # An abandoned instance may come back with the old cluster, so clients must no longer find it.
-        request = self._build_cluster_request(
-            state, tuple(managed.desired for managed in previous_state.members)
+        request = build_lock_request(
+            self._stack, self._request, state, tuple(managed.desired for managed in previous_state.members)
         )
         DnsPublisher(self._stack, request).publish(view.voter_hosts)
         return self._build_replace_reply(view)
@@ -442,8 +463,9 @@ class _RecoveryProcedure:
             raise Refused(
                 f"{member.name} has not started the new cluster in time. It shows no fault, so it is left running."
                 " etcd starts slowly if its data outgrows the memory",
-                f"to keep waiting, run {REPAIR_COMMAND}. To try another member, stop the instance {member.instance},"
-                " and repeat the command that began this recovery",
+                f"to keep waiting, run {REPAIR_COMMAND}. To try another member, and lose the data that only this one"
+                f" has, stop the instance {member.instance}, and repeat the command that began this recovery with"
+                f" --give-up {member.name}",
             ) from reason
         if self._request.lossless:  # The user has confirmed no choice of data.
             raise Refused(reason.problem.text, f"run {REPAIR_COMMAND} again") from reason
@@ -451,18 +473,15 @@ class _RecoveryProcedure:
         if not (has_reported_failure or is_evidence(reason)):
             raise reason
         data = self._data
-        self._progress = replace(
-            self._progress, data=None, failed_members=(*self._progress.failed_members, member)
-        )
+        self._progress = replace(self._progress, failed_members=(*self._progress.failed_members, member))
         is_last_candidate = not phases.find_bootstrap_candidates(survivors, self._progress)
         self._judge_source_after_failed_start(data, status, reason, is_last_candidate=is_last_candidate)
         if is_last_candidate or (self._failed_source and self._failed_source.is_damaged):
             raise UnusableSource.from_problem(reason.problem) from reason
         logger.warning("%s, so another member bootstraps the cluster", reason)
-        self._observation = Observation(None, survivors)
-        self._write_state_with_heartbeat(
-            phases.enter_stopping(self._stack.state, self._observation, self._request.run_id)
-        )
+        # A member that may have started the cluster may also have taken writes, which no verdict covers.
+        is_unchanged = is_before_point_of_no_return(self._stack.state, survivors)
+        self._stop_members_again(survivors, self._progress.verdict if is_unchanged else None)
 
     def _judge_source_after_failed_start(
         self, data: PreparedData, status: InstanceStatus, reason: Refused, *, is_last_candidate: bool
@@ -478,17 +497,16 @@ class _RecoveryProcedure:
         if is_last_candidate and (
             indicates_host_problem(output) or (source.member and may_be_failed_download)
         ):
-            names = ",".join(sorted({*self._request.give_up, *(failed.name for failed in failed_members)}))
             remedy = f"correct this on an instance, and run {REPAIR_COMMAND} again"
             if not indicates_host_problem(output):
                 remedy = (
                     f"check the instances' access to S3, and run {REPAIR_COMMAND} again. {KEEP_LEASES_REMEDY}"
                 )
-            remedy += (
-                ". To discard the data on these instances, and continue from a snapshot on new ones,"
-                f" add --give-up {names}"
+            offer = GiveUpOffer(
+                tuple(failed.name for failed in failed_members),
+                "To discard the data on these instances, and continue from a snapshot on new ones",
             )
-            raise Refused(reason.problem.text, remedy) from reason
+            raise DataAtRisk(reason.problem.text, remedy, offer) from reason
         if is_damaged or (source.member and not may_be_failed_download):
             self._failed_source = replace(source, problem=reason.problem.text, is_damaged=is_damaged)
         elif is_last_candidate and may_indicate_damaged_data(output):
@@ -596,8 +614,8 @@ class _RecoveryProcedure:
     def _acquire_lock(self, state: State) -> None:
         """Take the cluster's lock, and store the phase if an earlier release has left a recovery without one."""
         # The preparation of a large snapshot takes minutes, in which another recovery may have begun.
-        _check_no_other_recovery_runs(self._stack.state, self._request, self._clock.time())
-        request = self._build_cluster_request(state, ())
+        check_no_other_recovery_runs(self._stack.state, self._request, self._clock.time())
+        request = build_lock_request(self._stack, self._request, state)
         lock = self._stack.acquire_lock(request)
         self._executor = StepExecutor(self._stack, request, self._deadline)
         self._executor.wait_for_interrupted_change()
@@ -631,16 +649,3 @@ class _RecoveryProcedure:
                 logger.warning("cannot write the heartbeat: %s", error)
 
         return self._stack.services.repeat_in_background(write_heartbeat, HEARTBEAT_INTERVAL_SECONDS)
-
-    def _build_cluster_request(self, state: State, desired_members: tuple[DesiredMember, ...]) -> Request:
-        """Build a synthetic CloudFormation Update request of ``Custom::EtcdCluster`` for this recovery.
-
-        The recovery acquires the cluster's lock with this request, so that a later CloudFormation event stops the
-        recovery.
-        """
-        cluster, run_id = self._stack.cluster, self._request.run_id
-        properties = ClusterProperties(cluster, desired_members, state.digest)
-        raw = (("ClusterName", cluster),)
-        return Request(
-            "Update", CLUSTER_RESOURCE_TYPE, state.stack_id, run_id, "Cluster", "", run_id, properties, raw
-        )

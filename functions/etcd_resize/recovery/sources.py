@@ -6,33 +6,33 @@ This module changes neither the stored state nor a member's data.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from etcd_resize.engine.recovery.snapshot_validation import (
-    LOGIN_MISMATCH_REMEDY,
     describe_snapshot_as_source,
     replace_origin_if_unreadable,
 )
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused, Retryable, UnusableSource
+from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused, UnusableSource
 from etcd_resize.maintenance.offsite_copies import build_snapshot_copy_key
+from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.formats.text import format_command
-from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery.preview import LEASES_KEEP, UNLISTED_SNAPSHOTS, LeaseSummary, RecoverySource
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.data_gate import DataCopy, KeptData, judge_data
+from etcd_resize.planning.recovery.consent import build_consent
 from etcd_resize.planning.recovery.data_loss import (
     EXPIRED_SNAPSHOT_ADVICE,
-    check_data_may_be_passed_over,
-    find_blocking_sources,
+    build_repair_refusal,
     record_failure,
 )
-from etcd_resize.planning.recovery.phases import PreparedData
+from etcd_resize.planning.recovery.phases import Observation, PreparedData, list_divergences
 from etcd_resize.planning.recovery.plans import (
     MAX_SNAPSHOT_CANDIDATES,
     MAX_UNREADABLE_SNAPSHOTS,
@@ -43,13 +43,17 @@ from etcd_resize.planning.recovery.plans import (
     select_candidate_snapshots,
 )
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
+from etcd_resize.planning.recovery.stakes import (
+    list_member_copies,
+    list_snapshot_copies,
+    list_unusable_members,
+)
 from etcd_resize.planning.recovery.survivors import (
-    describe_unreadable_database,
     find_abandoned_members,
     find_members_with_data,
-    find_members_with_unknown_data,
     get_last_effective_recovery,
 )
+from etcd_resize.recovery.member_sources import read_member_sources
 from etcd_resize.recovery.preparation import DataPreparation
 
 FALLBACK_SEARCH_SECONDS = 60.0
@@ -71,6 +75,8 @@ class SourceRanking:
     """The prepared snapshot if the first source is a snapshot, and otherwise None."""
     lease_summary: LeaseSummary | None = None
     """The summary of the leases in ``snapshot``."""
+    verdict: DataVerdict = field(default_factory=DataVerdict)
+    """The data gate's permission to go on without all other data."""
 
 
 @dataclass(frozen=True)
@@ -82,60 +88,90 @@ class RepairSources:
     _preparation: DataPreparation
 
     def rank(
-        self,
-        state: State,
-        survivors: SurvivingMembers,
-        skipped: Collection[RecoverySource] = (),
-        view: ClusterView | None = None,
+        self, state: State, observation: Observation, skipped: Collection[RecoverySource] = ()
     ) -> SourceRanking:
         """Compare the members and the snapshots, except for the ``skipped`` ones and those that failed earlier.
 
-        Raises Refused if that would pass over data without evidence or consent, or if the only sources are snapshots
-        that cannot be restored. ``view`` has the revisions that the running members report themselves.
+        Raises Refused if the data gate does not release all other data, or if the only sources are snapshots that
+        cannot be restored.
         """
-        failed_sources = (*self._request.failed_sources, *skipped)
-        members = {source.member: source for source in find_members_with_unknown_data(state, survivors)}
-        members |= {source.member: source for source in self._read_member_revisions(state, survivors, view)}
-        for name in members.keys() & self._request.give_up:
-            members[name] = replace(members[name], problem=members[name].problem or "you have given it up")
-        members |= {source.member: source for source in failed_sources if source.member in members}
-        unusable = tuple(source for _, source in sorted(members.items()) if source.problem)
+        members = self._read_members(state, observation, skipped)
+        copies = list_member_copies(
+            state, observation.survivors, members, list_divergences(state, observation)
+        )
+        # The revisions of another history prove nothing, so such data is only the last resort.
+        outsiders = find_abandoned_members(state) | {
+            entry.member for entry in list_divergences(state, observation)
+        }
         usable = [source for source in members.values() if not source.problem]
-        abandoned = find_abandoned_members(state)
-        # An abandoned member can have the highest revision, because etcd 3.4 does not bump it in a recovery.
-        candidates = [source for source in usable if source.member not in abandoned] or usable
+        candidates = [source for source in usable if source.member not in outsiders] or usable
+
         try:
-            (snapshots, origin), unlisted = self._list_snapshots(state), []
+            snapshots, origin = self._list_snapshots(state)
         except Refused as reason:
-            snapshots, origin, unlisted = (
-                [],
-                "",
-                [record_failure(RecoverySource(uri=UNLISTED_SNAPSHOTS), reason)],
-            )
+            snapshots = []
+            origin = ""
+            unlisted = [
+                replace(record_failure(RecoverySource(uri=UNLISTED_SNAPSHOTS), reason), is_damaged=False)
+            ]
+        else:
+            unlisted = []
+
         ranking, failures = self._prepare_newest_source(
             _add_completion_times(candidates, snapshots), snapshots
         )
         failures += unlisted
-        # An instance of release 0.5 reports its revision only after the stop, and may then have the newest data.
-        is_undecided = any(source.member and not source.revision for source in ranking.sources)
-        passed_over = [
-            source for source in (*unusable, *failures) if source.is_unexamined or not is_undecided
-        ]
-        check_data_may_be_passed_over(
-            next(iter(ranking.sources), None),
-            [*map(self._mention_copy, passed_over)],
-            self._request.give_up,
-            abandoned,
-        )
-        if not ranking.sources and (
-            failure := next((source for source in failures if source.uri != origin), None)
-        ):
+        failed_earlier = [source for source in self._request.failed_sources if not source.member]
+        verdict = self._ask_gate(state, ranking, copies, [*failures, *failed_earlier], outsiders)
+
+        failure = next((source for source in failures if source.uri != origin), None)
+        if failure and not ranking.sources:
             raise UnusableSource(
                 f"no member has its data any more, and {Problem('snapshot', failure.problem, failure.remedy)}",
                 "choose another snapshot with etcd-resize snapshot --list, and run etcd-resize restore with it."
                 f" {EXPIRED_SNAPSHOT_ADVICE}",
             )
-        return replace(ranking, unusable_members=unusable)
+
+        unusable = list_unusable_members(copies, verdict, self._request.give_up)
+        return replace(ranking, unusable_members=unusable, verdict=verdict)
+
+    def _read_members(
+        self, state: State, observation: Observation, skipped: Collection[RecoverySource]
+    ) -> dict[str, RecoverySource]:
+        """Return the members that report data, by name. Those that the repair must not start from have a problem."""
+        members = read_member_sources(self._preparation, self._request, state, observation)
+
+        for name in members.keys() & self._request.give_up:
+            members[name] = replace(members[name], problem=members[name].problem or "you have given it up")
+        for failed in (*self._request.failed_sources, *skipped):
+            if current := members.get(failed.member):
+                members[failed.member] = replace(failed, revision=current.revision)
+
+        return members
+
+    def _ask_gate(
+        self,
+        state: State,
+        ranking: SourceRanking,
+        members: Sequence[DataCopy],
+        snapshots: Sequence[RecoverySource],
+        outsiders: Collection[str],
+    ) -> DataVerdict:
+        """Return the permission to discard these members and pass over these snapshots, or raise the refusal."""
+        source = next(iter(ranking.sources), None)
+        # An instance of release 0.5 reports its revision only after the stop, and may then have the newest data.
+        undecided = {other.member for other in ranking.sources if other.member and not other.revision}
+        members = [copy for copy in members if copy.member not in undecided]
+
+        if source and source.member:
+            members = [_compare_with_member(copy, source, outsiders) for copy in members]
+
+        copies = [*members, *list_snapshot_copies(map(self._mention_copy, snapshots))]
+        kept = KeptData(source.revision if source else 0)
+        judgement = judge_data(copies, kept, build_consent(self._request, state))
+        if judgement.blocking:
+            raise build_repair_refusal(judgement.blocking, source)
+        return judgement.verdict
 
     def _list_snapshots(self, state: State) -> tuple[list[RecoverySource], str]:
         """Return the snapshots that the repair may use, and the URI from which the last recovery has started.
@@ -190,7 +226,7 @@ class RepairSources:
                 return self._preparation.retry(prepare) if is_needed else prepare(), failures
             except Refused as reason:
                 failures.append(record_failure(source, reason))
-            if find_blocking_sources(None, failures, give_up):
+            if any(failure.is_unexamined and failure.uri not in give_up for failure in failures):
                 search_until = min(search_until, clock.monotonic() + FALLBACK_SEARCH_SECONDS)
         return SourceRanking(()), failures
 
@@ -199,8 +235,8 @@ class RepairSources:
         if source.is_unexamined:
             revision = self._stack.services.restore_folder.describe_snapshot(source.uri).revision
             source = RecoverySource("", source.uri, revision, source.complete_until)
-        snapshot, lease_summary = self._preparation.restore_sources.validate_snapshot_and_revoke_leases(
-            source.uri, LOGIN_MISMATCH_REMEDY
+        snapshot, lease_summary = self._preparation.restore_sources.validate_own_snapshot_and_revoke_leases(
+            source.uri
         )
         return SourceRanking((source, *others), snapshot=snapshot, lease_summary=lease_summary)
 
@@ -212,37 +248,7 @@ class RepairSources:
         advice = f"If it has a copy, etcd-resize restore {format_command(copy)} brings back the same data"
         return replace(source, remedy=". ".join(filter(None, (source.remedy, advice))))
 
-    def _read_member_revisions(
-        self, state: State, survivors: SurvivingMembers, view: ClusterView | None
-    ) -> Iterator[RecoverySource]:
-        """Yield the revision of each responding member that has data, or the reason why it cannot be read."""
-        members = find_members_with_data(state, survivors)
-        for managed in survivors.responding_members:
-            name, status = managed.name, survivors.get_instance_status(managed)
-            if name not in members:
-                if status.stopped and status.joined and not status.revision:
-                    yield describe_unreadable_database(name, status)
-            elif status.stopped or not status.upload:
-                yield RecoverySource(name, revision=status.revision)
-            else:
-                yield self._read_revision_of_running_member(managed.desired, status, view)
-
-    def _read_revision_of_running_member(
-        self, member: DesiredMember, status: InstanceStatus, view: ClusterView | None
-    ) -> RecoverySource:
-        read = partial(self._preparation.member_data.read_revision, member)
-        try:
-            revision = read() if member.name in self._request.give_up else self._preparation.retry(read)
-        except (Refused, Retryable) as reason:
-            seen = view.find_member_by_url(member.identity.peer_url) if view else None
-            return record_failure(
-                RecoverySource(member.name, revision=seen.health.revision if seen else 0), reason
-            )
-        if not revision:
-            return describe_unreadable_database(member.name, status)
-        return RecoverySource(member.name, revision=revision)
-
-    def check_source_can_be_uploaded(self, state: State, survivors: SurvivingMembers) -> None:
+    def check_source_can_be_uploaded(self, state: State, observation: Observation) -> None:
         """Raise Refused if the repair needs an upload of a member's database, and S3 would deny the upload.
 
         The upload is needed to revoke the leases in that database.
@@ -253,27 +259,31 @@ class RepairSources:
             self._stack.services.restore_folder.check_writable(self._stack.cluster)
         except Refused as denial:
             # The ranking can be slow, so it is done only after a denial.
-            sources = self.rank(state, survivors).sources
+            sources = self.rank(state, observation).sources
+            survivors = observation.survivors
             if sources and sources[0].member and self._preparation.needs_upload(sources[0].member, survivors):
                 remedy = f"{denial.problem.remedy}. {KEEP_LEASES_REMEDY}"
                 raise Refused.from_problem(replace(denial.problem, remedy=remedy)) from denial
 
     def choose_and_prepare(
-        self, state: State, survivors: SurvivingMembers, failed_members: Collection[DesiredMember]
-    ) -> PreparedData:
+        self, state: State, observation: Observation, failed_members: Collection[DesiredMember]
+    ) -> tuple[PreparedData, DataVerdict]:
         """Choose the newest data of the stopped members and the snapshots, and revoke its leases.
+
+        Returns that data, and the gate's permission to discard all other data.
 
         ``failed_members`` could not start the cluster. If one of them has the newest data, it uploads that data for
         another member.
 
         Raises Refused if the newest data is older than the revision that the user has accepted.
         """
+        survivors = observation.survivors
         stranded = [
             RecoverySource(member.name, problem="it can neither start from its data nor upload it")
             for member in failed_members
             if member.name in survivors.legacy_member_names
         ]
-        ranking = self.rank(state, survivors, stranded)
+        ranking = self.rank(state, observation, stranded)
         source = next(iter(ranking.sources), None)
         if not source and failed_members:
             raise UnusableSource(
@@ -284,6 +294,18 @@ class RepairSources:
                 f"the data of revision {self._request.min_revision} is no longer there",
                 f"run {REPAIR_COMMAND} again",
             )
+
+        return self._prepare(state, survivors, ranking, failed_members), ranking.verdict
+
+    def _prepare(
+        self,
+        state: State,
+        survivors: SurvivingMembers,
+        ranking: SourceRanking,
+        failed_members: Collection[DesiredMember],
+    ) -> PreparedData:
+        """Return the first source of a ranking, without the leases to revoke."""
+        source = next(iter(ranking.sources), None)
         if not source or ranking.snapshot:
             return PreparedData(source, ranking.snapshot, lease_summary=ranking.lease_summary)
         owner = find_members_with_data(state, survivors)[source.member]
@@ -293,6 +315,13 @@ class RepairSources:
         if owner in failed_members or lease_summary.changes_data:
             return PreparedData(source, snapshot, lease_summary=lease_summary)
         return PreparedData(source, owner=owner, lease_summary=lease_summary)
+
+
+def _compare_with_member(copy: DataCopy, source: RecoverySource, outsiders: Collection[str]) -> DataCopy:
+    """Return the facts about a member, given that the cluster continues from the member ``source``."""
+    if copy.member == source.member:  # Its own data is kept.
+        return replace(copy, is_diverged=False, is_revision_lower_bound=False)
+    return replace(copy, is_diverged=copy.is_diverged or source.member in outsiders)
 
 
 def _add_completion_times(

@@ -61,8 +61,9 @@ def lose_zone(world: SimulatedStack, *numbers: int) -> None:
     world.synchronize()
 
 
-def run_repair(world: SimulatedStack, *abandon: str) -> str:
-    return run_command(world, " --abandon ".join(("repair --yes", *abandon))).output
+def run_repair(world: SimulatedStack, *abandon: str, give_up: str = "") -> str:
+    line = f"repair --yes --give-up {give_up}" if give_up else "repair --yes"
+    return run_command(world, " --abandon ".join((line, *abandon))).output
 
 
 def list_problem_kinds(world: SimulatedStack) -> list[str]:
@@ -74,7 +75,7 @@ def test_a_repair_continues_from_the_survivor_if_the_others_cannot_start() -> No
     for number in (2, 3):
         world.set_power(get_instance(world, number), is_powered=False)
     lose_zone(world, 2, 3)
-    assert "works again, but etcd-2, etcd-3 cannot be replaced" in run_repair(world)
+    assert "works again, but etcd-2, etcd-3 cannot be replaced" in run_repair(world, give_up="etcd-2,etcd-3")
     assert count_writes(world) == 2
     assert list_instances_to_fence(world.state) == []
 
@@ -83,7 +84,7 @@ def test_a_minority_is_left_running_and_stopped_as_soon_as_ec2_allows_it() -> No
     world = create_stack(3)
     world.destroy(get_instance(world, 2))
     lose_zone(world, 3)
-    assert "too few for the quorum of the old cluster" in run_repair(world)
+    assert "too few for the quorum of the old cluster" in run_repair(world, give_up="etcd-3")
     assert count_writes(world) == 2
     assert list_problem_kinds(world)[0] == "unfenced"
 
@@ -103,7 +104,9 @@ def test_a_majority_that_may_still_run_stops_a_repair_and_a_restore(abandon: tup
     snapshot = world.take_snapshot()
     lose_zone(world, 2, 3)
     before = world.state
-    with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-2,etcd-3$"):
+    with pytest.raises(
+        CommandError, match=r"two clusters.*run etcd-resize repair --abandon \S*etcd-2,etcd-3$"
+    ):
         run_repair(world, *abandon)
     with pytest.raises(CommandError, match="two clusters"):
         restore(world, " --abandon ".join(("--yes", *abandon)), snapshot)
@@ -162,8 +165,8 @@ def test_no_instance_is_stopped_while_a_recovery_can_be_undone_or_after_its_memb
     run_repair(world, "etcd-2", "etcd-3")
     state = world.state
     assert list_instances_to_fence(replace(state, checkpoint=RecoveryCheckpoint())) == []
-    recovery = state.recovery.with_rejoined_member(get_host(world, 2).machine.identity.address)
-    assert list_instances_to_fence(replace(state, recovery=recovery)) == [get_instance(world, 3)]
+    rejoined = state.with_rejoined_member(get_host(world, 2).machine.identity.address)
+    assert list_instances_to_fence(rejoined) == [get_instance(world, 3)]
 
 
 @pytest.mark.parametrize(("size", "tolerated"), [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2), (7, 3)])
@@ -191,7 +194,7 @@ def test_the_only_voter_after_a_repair_without_replacements_is_no_minority() -> 
     for number in (2, 3):
         world.set_power(get_instance(world, number), is_powered=False)
     lose_zone(world, 2, 3)
-    run_repair(world)
+    run_repair(world, give_up="etcd-2,etcd-3")
     lose_zone(world, 1)
     with pytest.raises(CommandError, match=r"two clusters.*--abandon etcd-1$"):
         restore(world, uri=snapshot)
@@ -202,7 +205,7 @@ def test_a_minority_of_a_settled_cluster_is_left_running_although_no_member_answ
     for number in (1, 2):
         get_host(world, number).has_crashed = True
     lose_zone(world, 3)
-    assert "too few for the quorum of the old cluster" in restore(world)
+    assert "too few for the quorum of the old cluster" in restore(world, "--yes --give-up etcd-3")
 
 
 def test_a_member_that_answers_again_and_starts_the_new_cluster_is_not_left_running() -> None:
@@ -302,8 +305,8 @@ def test_an_instance_whose_member_has_rejoined_is_forgotten_unless_the_recovery_
     world = create_stack(3)
     lose_zone(world, 2, 3)
     run_repair(world, "etcd-2", "etcd-3")
-    recovery = world.state.recovery.with_rejoined_member(get_host(world, 2).machine.identity.address)
-    state = replace(world.state, recovery=recovery)
+    state = world.state.with_rejoined_member(get_host(world, 2).machine.identity.address)
+    recovery = state.recovery
     assert prune_unstopped_instances(state, ()).unstopped_instances == (get_instance(world, 3),)
     assert prune_unstopped_instances(replace(state, checkpoint=RecoveryCheckpoint()), ()) == recovery
 
@@ -368,7 +371,7 @@ def test_instance_that_is_left_running_gets_the_tag_that_permits_its_automatic_s
     world.destroy(get_instance(world, 2))
     lose_zone(world, 3)
     account = DamagedCluster(world).account
-    account.run("etcd-resize repair --yes")
+    account.run("etcd-resize repair --yes --give-up etcd-3")
     assert fencing.ABANDONED_TAG in account.ec2.instances[get_instance(world, 3)].tags
 
 

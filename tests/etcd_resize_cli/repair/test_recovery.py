@@ -86,11 +86,13 @@ def test_nothing_is_lost_if_the_user_frees_the_disks_after_the_refusal() -> None
     assert count_writes(world) == 2
 
 
-def test_silent_member_is_given_up_without_the_flag_if_another_member_has_data() -> None:
+def test_silent_member_must_be_given_up_even_if_another_member_has_data() -> None:
     world = create_stack(3)
     world.destroy(get_instance(world, 1))
     get_host(world, 2).is_disk_full = True
-    assert "not the member etcd-2, its instance" in repair(world)
+    with pytest.raises(CommandError, match=r"--give-up etcd-2$"):
+        repair(world)
+    assert "not the member etcd-2, its instance" in repair(world, ["etcd-2"])
     assert count_writes(world) == 2
 
 
@@ -283,7 +285,7 @@ def test_instances_that_a_recovery_has_left_behind_are_not_started_again() -> No
     for number in (1, 2):
         get_host(world, number).is_disk_full = True
     world.synchronize()
-    assert recover_without_replacements(world) == LostMembers(("etcd-1", "etcd-2"))
+    assert recover_without_replacements(world, ["etcd-1", "etcd-2"]) == LostMembers(("etcd-1", "etcd-2"))
     for number in (1, 2):
         get_host(world, number).is_disk_full = False
     get_host(world, 3).has_crashed = True
@@ -426,7 +428,8 @@ def test_restore_does_not_go_on_without_the_last_snapshot_that_it_has_promised(*
         world.synchronize()
         return "a last snapshot keeps each write" in prompt
 
-    with pytest.raises(CommandError, match="cannot take the last snapshot"):
+    refusal = "no longer holds" if loses_quorum else "cannot take the last snapshot"
+    with pytest.raises(CommandError, match=refusal):
         run_command(world, f"restore {world.bucket.snapshots[0]}", create_terminal(answer))
     repair(world)
     assert count_writes(world) == 3
@@ -441,7 +444,7 @@ def test_restore_does_not_go_on_without_the_last_snapshot_that_it_has_promised(*
     ],
 )
 @pytest.mark.parametrize("command", ["repair", "restore"])
-def test_one_unwritable_disk_does_not_block_a_recovery(
+def test_unwritable_disk_does_not_block_a_recovery_once_it_is_given_up(
     monkeypatch: pytest.MonkeyPatch, command: str, disk: dict[str, Any]
 ) -> None:
     world = create_stack(3)
@@ -463,9 +466,10 @@ def test_one_unwritable_disk_does_not_block_a_recovery(
     world.synchronize()
     if command == "repair":
         with open_operations(world) as operations:
-            lost_members = Recovery(operations).recover_quorum(parse_report({"recovering": True}))
+            recovery = Recovery(operations, give_up=["etcd-2"])
+            lost_members = recovery.recover_quorum(parse_report({"recovering": True}))
     else:
-        lost_members = restore_without_replacements(world)
+        lost_members = restore_without_replacements(world, give_up=["etcd-2"])
     assert lost_members == LostMembers(("etcd-1", "etcd-2"))
     assert (host.is_powered, count_writes(world)) == (False, 2 if command == "repair" else 1)
 
@@ -606,7 +610,8 @@ def script_replies(monkeypatch: pytest.MonkeyPatch, *replies: dict[str, Any]) ->
     requests = list[RecoveryRequest]()
 
     def send_next_reply(_: StackOperations, request: RecoveryRequest) -> RecoveryReply:
-        requests.append(request)
+        if not request.is_second_look:  # It gets the same reply as the first.
+            requests.append(request)
         return request.deserialize_response(replies[len(requests) - 1])
 
     monkeypatch.setattr(StackOperations, "send_recovery_request", send_next_reply)
@@ -649,7 +654,12 @@ def test_member_whose_data_is_unknown_is_stopped_before_a_rebuild(
         unusable_members=(RecoverySource("etcd-2", problem="unreadable", is_damaged=is_damaged),),
     )
     script_replies(monkeypatch, {"Outlook": to_dict(preview)}, {"Replace": ""})
-    continue_recovery(world)
+    if not is_damaged:
+        with pytest.raises(CommandError, match=r"--give-up etcd-2$"):
+            continue_recovery(world)
+        script_replies(monkeypatch, {"Outlook": to_dict(preview)}, {"Replace": ""})
+
+    continue_recovery(world, give_up=[] if is_damaged else ["etcd-2"])
     assert [get_host(world, number).is_powered for number in (1, 2, 3)] == [True, not is_stopped, True]
 
 

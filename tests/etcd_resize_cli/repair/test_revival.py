@@ -84,7 +84,9 @@ def test_members_that_answer_after_the_confirmation_are_not_restarted() -> None:
         set_firewall(world, is_closed=False)
         return True
 
-    assert regain_quorum(world, terminal := create_terminal(open_firewall_and_confirm))
+    terminal = create_terminal(open_firewall_and_confirm)
+    with pytest.raises(CommandError, match="no longer holds"):
+        regain_quorum(world, terminal)
     assert list_restarts(terminal) == []
 
 

@@ -206,9 +206,10 @@ def test_repair_waits_for_a_member_that_is_still_starting_after_the_quorum_has_r
     assert len(world.list_serving_hosts()) == 3
 
 
-def test_repair_does_not_wait_for_a_hidden_member_that_the_user_gives_up() -> None:
-    (first, second, *_), _ = record_stops(create_hidden_stack(3), "repair --yes --give-up etcd-1")
-    assert second.seconds - first.seconds < ALLOWANCE_SECONDS / 2
+def test_repair_neither_restarts_nor_awaits_the_hidden_members_that_the_user_gives_up() -> None:
+    stops, terminal = record_stops(create_hidden_stack(3), "repair --yes --give-up etcd-1,etcd-2,etcd-3")
+    assert "Restarting" not in terminal.output
+    assert stops[-1].seconds < ALLOWANCE_SECONDS / 2
 
 
 @pytest.mark.parametrize("do_agents_hang", [False, True])

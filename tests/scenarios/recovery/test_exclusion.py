@@ -87,7 +87,7 @@ def test_repair_does_not_fall_back_to_older_data_than_the_user_has_confirmed() -
     with open_operations(world, create_terminal(lose_newest_member_and_confirm)) as operations:
         # An unfinished recovery makes the repair skip the restarts, which would bring the quorum back.
         health = replace(operations.fetch_health_report(), recovering=True)
-        with pytest.raises(CommandError, match="is no longer there"):
+        with pytest.raises(CommandError, match="would now continue from older data"):
             Recovery(operations).recover_quorum(health)
     assert not any(line.startswith("begin") for line in world.etcd.history)
 

@@ -85,13 +85,13 @@ def test_member_that_cannot_be_asked_is_passed_over_only_if_it_is_given_up(
 ) -> None:
     fail_lookups(monkeypatch, world, 4)
     refusal = read_refusal(repair, world)
-    assert re.search("etcd-4 may have the newest data.*SlowDown.*go back to the member etcd-5", refusal)
+    assert re.search("newest data may still be.*etcd-4.*SlowDown.*go back to the member etcd-5", refusal)
     assert get_host(world, 4).runs_etcd
     run_command(world, find_give_up_command(refusal))
     assert count_writes(world) == STALE_WRITES
 
 
-def test_member_whose_etcd_reports_an_older_revision_blocks_nothing(
+def test_revision_that_only_a_running_etcd_reports_releases_no_data(
     world: SimulatedStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     get_health, revision = world.etcd.get_health, get_host(world, 5).database.revision
@@ -100,7 +100,7 @@ def test_member_whose_etcd_reports_an_older_revision_blocks_nothing(
         replace(get_health(member), revision=revision) if member == stale else get_health(member)
     )
     fail_lookups(monkeypatch, world, 5)
-    repair(world)
+    run_command(world, find_give_up_command(read_refusal(repair, world)))
     assert count_writes(world) == NEWEST_WRITES
 
 
@@ -182,7 +182,7 @@ def test_restore_erases_unsaved_data_only_if_it_is_given_up(
     refusal = read_refusal(restore, world)
     assert refusal.startswith("etcd still appears to be down")
     assert len(get_host(world, 4).database.writes) == NEWEST_WRITES
-    restore(world, re.search(r"repeat this command with (--give-up \S+)", refusal)[1] + " --yes")
+    run_command(world, re.search(r"for good instead, run etcd-resize (.*)", refusal)[1])
     assert count_writes(world) == SNAPSHOT_WRITES
 
 
@@ -195,9 +195,9 @@ def test_member_that_ec2_fails_to_start_is_passed_over_only_if_it_is_given_up(
     fail_calls(
         monkeypatch, account.ec2, "start_instances", lambda request: stopped in request["InstanceIds"], error
     )
-    refusal = account.run("etcd-resize repair --yes").error
-    assert "EC2 cannot start etcd-4" in refusal
-    account.run(f"etcd-resize {find_give_up_command(refusal)}")
+    terminal = account.run("etcd-resize repair --yes")
+    assert "EC2 cannot start etcd-4" in terminal.output
+    account.run(f"etcd-resize {find_give_up_command(terminal.error)}")
     assert count_writes(world) == STALE_WRITES
 
 
@@ -231,7 +231,7 @@ def test_silent_member_is_not_passed_over_while_an_outage_of_ec2_prevents_its_re
     world.synchronize()
     account = DamagedCluster(world).account
     account.responses["stop_instances"] = build_error("Unavailable", status=503)
-    assert "etcd-4 may have the newest data" in account.run("etcd-resize repair --yes").error
+    assert account.run("etcd-resize repair --yes").error.endswith("--give-up etcd-4")
 
 
 def test_outage_during_the_joins_replaces_no_member(monkeypatch: pytest.MonkeyPatch) -> None:

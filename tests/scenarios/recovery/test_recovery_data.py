@@ -98,7 +98,7 @@ def test_member_wins_at_equal_revision_and_last_health_check_bounds_data_loss() 
     assert get_bootstrap_source(world) == "data"
 
 
-def test_unrestorable_snapshot_is_skipped_and_reported() -> None:
+def test_absent_snapshot_is_skipped_but_an_intact_one_must_be_given_up() -> None:
     world = create_damaged_stack(3, gone=(1, 2))
     good, unfit, unreadable = (
         take_fake_snapshot(world, 105),
@@ -106,8 +106,11 @@ def test_unrestorable_snapshot_is_skipped_and_reported() -> None:
         take_fake_snapshot(world, 120),
     )
     del world.bucket.restorations[unreadable]
-    assert all(f"not the snapshot {uri}" in format_repair_prompt(world) for uri in (unfit, unreadable))
-    request_recovery(world, least=105)
+    assert request_recovery(world, least=105)["Refused"].endswith(f"--give-up {unfit}")
+
+    sources = fetch_preview(world, give_up=[unfit]).sources
+    assert {source.uri for source in sources if source.problem} == {unfit, unreadable}
+    request_recovery(world, least=105, give_up=[unfit])
     assert get_file_name(good) in get_bootstrap_source(world)
 
 
@@ -406,7 +409,8 @@ def create_stack_whose_old_cluster_returns_before_the_replacement() -> FakeStack
     world = create_damaged_stack(3, dead=(1, 2, 3))
     snapshot, machines = take_fake_snapshot(world, 50), world.machines
     world.machines, world.instances.stopped = {}, set(machines)
-    assert request_recovery(world, snapshot=snapshot) == {"Replace": "all"}
+    give_up = ["etcd-1", "etcd-2", "etcd-3"]
+    assert request_recovery(world, snapshot=snapshot, give_up=give_up) == {"Replace": "all"}
     world.machines, world.instances.stopped, world.etcd.down = machines, set(), set()
     return world
 

@@ -128,7 +128,7 @@ def test_user_can_stop_a_slow_first_member_to_try_another() -> None:
     world, message = fail_restore_on_a_very_slow_first_member()
     world.set_power(re.search(r"stop the instance (i-\w+)", message)[1], is_powered=False)
     world.set_durations(replace(world.durations, start=50))
-    restore(world)
+    restore(world, "--yes " + re.search(r"this recovery with (--give-up \S+)", message)[1])
     assert (len(world.etcd.running_voters), count_writes(world)) == (3, 1)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Unavailable
+from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.recovery.sources import FALLBACK_SEARCH_SECONDS
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.services import build_error
@@ -53,6 +54,7 @@ def test_internal_error_of_a_start_does_not_discard_the_newest_survivor(
 
 def test_refusal_names_a_newer_snapshot_for_which_no_time_was_left(monkeypatch: pytest.MonkeyPatch) -> None:
     world = create_stack(3)
+    check_cluster_health(world.stack())  # Its history shows that the cluster has no other owner.
     world.set_power(get_instance(world, 3), is_powered=False)
     newer_snapshots = []
     for _ in range(3):

@@ -6,7 +6,7 @@ etcd provides no snapshot in that state, so the instances upload their databases
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from uuid import uuid4
 
@@ -34,7 +34,7 @@ from etcd_resize.model.recovery.patroni import PatroniCluster
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
-from etcd_resize.planning.recovery.plans import ETCD_STOP_TIMEOUT_SECONDS
+from etcd_resize.planning.recovery.plans import build_stop_wait
 from etcd_resize.planning.recovery.staging import SECONDS_AFTER_STAGING
 from etcd_resize.planning.recovery.survivors import (
     find_current_members,
@@ -72,8 +72,8 @@ class MemberDataClient:
     stack_id: str
     deadline: float
     """The deadline in monotonic seconds."""
-    _searched_uploads: dict[tuple[DesiredMember, int], UploadedDatabase] = field(default_factory=dict)
-    """What stopped members have uploaded for the search for Patroni clusters, by member and revision."""
+    _stopped_uploads: dict[tuple[DesiredMember, int], UploadedDatabase] = field(default_factory=dict)
+    """What stopped members have uploaded in this invocation, by member and revision."""
 
     def read_revision(self, member: DesiredMember) -> int:
         """Return the etcd revision in the member's database file, or 0 if the member has no readable data.
@@ -101,11 +101,13 @@ class MemberDataClient:
         raise UploadFailed(text, UPLOAD_REMEDY)
 
     def upload_stopped_database(self, member: DesiredMember, revision: int) -> UploadedDatabase:
-        """Upload the database of a stopped member, unless the search for Patroni clusters has just done so.
+        """Upload the database of a stopped member, unless this invocation has already done so.
 
         Two uploads of a large database do not fit into one invocation.
         """
-        return self._searched_uploads.get((member, revision)) or self.upload_database(member)
+        if (member, revision) not in self._stopped_uploads:
+            self._stopped_uploads[member, revision] = self.upload_database(member)
+        return self._stopped_uploads[member, revision]
 
     def find_patroni_clusters(
         self, min_revision: int, *, may_upload: bool
@@ -137,7 +139,7 @@ class MemberDataClient:
             status, upload = self._get_instance_status(member), self.upload_database(member)
             # A running etcd may write to its file, which is then unfit for a snapshot.
             if status.stopped:
-                self._searched_uploads[member, status.revision] = upload
+                self._stopped_uploads[member, status.revision] = upload
             return self.stack.services.restore_folder.find_patroni_clusters(upload.uris)
         return None
 
@@ -205,12 +207,13 @@ class MemberDataClient:
 
     def wait_until_stopped(self, member: DesiredMember) -> InstanceStatus:
         """Wait until the member's instance has carried out ``stop_etcd``, and return its status."""
-        reason = f"{member.name} has not stopped its etcd yet"
-        wait = Wait("rest", reason, ETCD_STOP_TIMEOUT_SECONDS, poll_quickly=True)
-        return ControlLoop({}, self.stack.services.clock, self.deadline).run(
-            lambda: self._get_instance_status(member),
-            lambda status, _: Plan("stop a member", () if status.stopped else (wait,)),
-        )
+
+        def plan_wait(status: InstanceStatus, _: object) -> Plan:
+            wait = replace(build_stop_wait(member.name, [status]), poll_quickly=True)
+            return Plan("stop a member", () if status.stopped else (wait,))
+
+        loop = ControlLoop({}, self.stack.services.clock, self.deadline)
+        return loop.run(lambda: self._get_instance_status(member), plan_wait)
 
     def resume_etcd(self, member: DesiredMember) -> None:
         """Tell the member's instance to start etcd again after a recovery has stopped it.

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from etcd_resize.cloudformation.request import MAX_CLUSTER_SIZE, Settings
@@ -58,16 +57,11 @@ class RestoreSources:
     """The search for Patroni clusters in the data that a snapshot replaces. It takes the snapshot's revision, and
     returns None if the result is unknown. A new stack has no such data."""
 
-    def validate_snapshot_and_revoke_leases(
-        self, uri: str, login_remedy: str = ""
-    ) -> tuple[RestoreSnapshot, LeaseSummary]:
+    def validate_snapshot_and_revoke_leases(self, uri: str) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Check that a new stack can start from a snapshot, and remove the leases that must not survive the restore.
 
         Returns the description of the resulting snapshot in S3, and a summary of its leases.
         """
-        if login_remedy:
-            return self.validate_own_snapshot_and_revoke_leases(uri)
-
         snapshot = self.services.restore_folder.describe_snapshot(uri)
         if misfit := find_new_stack_misfit(snapshot, self._build_target()):
             raise misfit.with_context(f"cannot restore {uri}")
@@ -128,17 +122,6 @@ class RestoreSources:
         )
         logger.info("leases in the data: %d are revoked, %d stay", lease_summary.revoked, lease_summary.kept)
         return replace(snapshot, passwords=()), lease_summary
-
-    def read_newest_snapshot_members(self) -> tuple[str, ...]:
-        """Return the etcd members that the newest snapshot lists, each as ``name@host``.
-
-        The result is empty if there is no snapshot, or if it cannot be read. The choice of the source then decides
-        whether a repair may go on without it.
-        """
-        with suppress(Refused):
-            if newest := self.services.snapshots.find_newest_snapshot(self.settings.cluster):
-                return self.services.restore_folder.describe_snapshot(newest[1]).members
-        return ()
 
     def _build_target(self) -> RestoreTarget:
         settings = self.settings

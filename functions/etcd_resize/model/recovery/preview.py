@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from etcd_resize.model.formats.serialization import json_keys
+from etcd_resize.model.recovery.consent import RecoveryTerms
 
 LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE = "auto", "keep", "revoke"
 LEASE_POLICIES = LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE
@@ -86,7 +87,7 @@ class RecoverySource:
     is_damaged: bool = False
     """Whether ``problem`` is known to lie in the data itself. After any other problem, the data may be intact."""
     is_unexamined: bool = False
-    """Whether ``problem`` is only a failed call, which says nothing about the member or the snapshot."""
+    """Whether ``problem`` may pass, as a failed call does, so that another attempt is worthwhile."""
     remedy: str = ""
     """The instructions that tell the user how to fix ``problem``."""
 
@@ -125,3 +126,5 @@ class RecoveryPreview:
     """For a restore, the cluster's users that the snapshot lacks, or None if they could not be compared."""
     downtime_seconds: float | None = None
     """For a restore, the estimated time for which etcd does not answer. Releases up to 0.10 do not send it."""
+    terms: RecoveryTerms | None = None
+    """What a confirmation of this preview covers. Releases up to 0.16, which have no data gate, do not send it."""

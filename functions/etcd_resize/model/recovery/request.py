@@ -6,6 +6,7 @@ from typing import TypedDict
 
 from etcd_resize.model.formats.operation import FunctionOperation
 from etcd_resize.model.formats.serialization import json_keys
+from etcd_resize.model.recovery.consent import GiveUpOffer, RecoveryTerms
 from etcd_resize.model.recovery.preview import LEASES_AUTO, LeaseSummary, RecoveryPreview, RecoverySource
 
 
@@ -14,6 +15,8 @@ class RecoveryReply(TypedDict, total=False):
 
     Refused: str
     """Why nothing was changed, or what went wrong."""
+    Offer: GiveUpOffer
+    """The data that the user can give up to go on after the refusal. ``Refused`` has it in words, too."""
     FailedSource: RecoverySource
     """The member or snapshot that could not be restored. The command may ask for the next source."""
     Unfinished: str
@@ -66,6 +69,13 @@ class RecoveryRequest(FunctionOperation[RecoveryReply]):
     unstopped_instances: tuple[str, ...] = ()
     """The instances that EC2 could not stop. The command has decided that the recovery does not wait for them."""
     abandoned_instances: tuple[str, ...] = ()
-    """Those of the ``unstopped_instances`` for which the user has accepted two clusters with ``--abandon``."""
+    """Those of the ``unstopped_instances`` for which the user has accepted two clusters with ``--abandon``. A dry run
+    comes before the attempt to stop them, so it has all that the user has named."""
     requires_final_snapshot: bool = False
     """Whether the command has promised the user a last snapshot, so that a restore must not go on without one."""
+    given_up_instances: tuple[str, ...] | None = None
+    """The instances that the members in ``give_up`` had when the command began. Releases up to 0.16 do not send it."""
+    confirmed_terms: RecoveryTerms | None = None
+    """The terms of the preview that the user has confirmed. Releases up to 0.16 do not send them."""
+    is_second_look: bool = False
+    """Whether this dry run only repeats the observation after a confirmation, and so need not prepare any data."""

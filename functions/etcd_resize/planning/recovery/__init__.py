@@ -3,7 +3,9 @@
 - ``plans``: stop the members for a recovery, and rank the sources among which ``recovery.sources`` chooses.
 - ``phases``: decide the next step of a recovery, and compute the stored state of each phase.
 - ``survivors``: decide whose data is usable, lost or unknown.
-- ``data_loss``: decide whether an operation may go on without some data.
+- ``stakes``: collect the facts about the data that a recovery would discard, which ``planning.data_gate`` judges.
+- ``data_loss``: word the refusals for the data that the gate does not release.
+- ``consent``: decide what the user's options and confirmation cover.
 - ``snapshot_lineage``: decide which snapshots a recovery has made obsolete.
 - ``fencing``: decide which instances of the old cluster may be left running.
 - ``staging``: decide which member builds the new data of a restore while etcd still serves.

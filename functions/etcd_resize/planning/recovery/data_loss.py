@@ -1,16 +1,11 @@
-"""Decide whether a repair, a restore or a deletion may go on without some data.
-
-There is one rule: data is passed over only on evidence about that data, or because the user has given it up. A call
-to AWS says nothing about the data if it was throttled, failed, denied or unanswered.
-"""
+"""Record why a source could not be used, and word the refusals for the data that the gate does not release."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from etcd_resize.errors import (
-    REPAIR_COMMAND,
     RETRY_LATER_REMEDY,
     EtcdResizeError,
     GaveUp,
@@ -20,12 +15,12 @@ from etcd_resize.errors import (
     Unreached,
     UnusableSource,
 )
-from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.recovery.consent import DataAtRisk, GiveUpOffer
 from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.planning.data_gate import DataCopy
 
 _NEW_MEMBERS_WARNING = (
-    "New members need that call, too. Give nothing up while it fails for all instances,"
-    " because etcd would stay down. "
+    "Give nothing up if the cause would affect new instances, too, because etcd would stay down"
 )
 REPEAT_ADVICE = "Once that call works, run this command again"
 EXPIRED_SNAPSHOT_ADVICE = (
@@ -49,74 +44,63 @@ def is_evidence(error: EtcdResizeError) -> bool:
 def record_failure(source: RecoverySource, error: EtcdResizeError) -> RecoverySource:
     """Return the source with the reason why it could not be used, and with what that reason proves."""
     problem = error.problem
-    return replace(source, problem=problem.text, remedy=problem.remedy, is_unexamined=not is_evidence(error))
-
-
-def find_blocking_sources(
-    kept: RecoverySource | None, passed_over: Iterable[RecoverySource], give_up: Collection[str] = ()
-) -> list[RecoverySource]:
-    """Return the sources that forbid going on with the data of ``kept``, which is None if there is no such data."""
-    return [
-        source
-        for source in passed_over
-        if source.is_unexamined
-        and source.name not in give_up
-        and not (kept and 0 < source.revision <= kept.revision)
-    ]
-
-
-def check_data_may_be_passed_over(
-    source: RecoverySource | None,
-    passed_over: Collection[RecoverySource],
-    give_up: Collection[str],
-    abandoned_members: Collection[str] = (),
-) -> None:
-    """Raise Refused if a repair would discard data that may be intact and newer, and that the user has not given up.
-
-    ``source`` is what the repair would start from, or None if there is nothing. A member that is itself silent or
-    stopped yields to another member, but not to a snapshot, and not to one of the ``abandoned_members``, whose data
-    is that of an earlier cluster.
-    """
-    is_current_member = bool(source and source.member and source.member not in abandoned_members)
-    candidates = [
-        other for other in passed_over if not (is_current_member and other.member in abandoned_members)
-    ]
-    blocking = find_blocking_sources(source, candidates, give_up)
-    unknown = [other for other in candidates if other.member and not (other.is_damaged or is_current_member)]
-    names = {*give_up, *(other.name for other in (*blocking, *unknown))}
-    if blocking:
-        warning = _NEW_MEMBERS_WARNING if blocking[0].member and not is_current_member else ""
-        raise _build_unexamined_data_error(blocking[0], warning + _describe_fallback(source, names))
-    if any(member.member not in give_up for member in unknown):
-        raise _build_unknown_data_error(unknown, _describe_fallback(source, names))
-
-
-def _build_unexamined_data_error(blocking: RecoverySource, fallback: str) -> Refused:
-    """Return the refusal to pass over a source for which a call has failed."""
-    return Refused(
-        f"{blocking.label} may have the newest data, so the repair does not pass it over ({blocking.problem})",
-        f"{blocking.remedy or RETRY_LATER_REMEDY}. {REPEAT_ADVICE}. {fallback}",
+    # An upload also fails if the volume does, so only a snapshot's reader can prove damage.
+    is_damaged = not source.member and any(isinstance(cause, UnusableSource) for cause in error.list_causes())
+    return replace(
+        source,
+        problem=problem.text,
+        remedy=problem.remedy,
+        is_damaged=is_damaged,
+        is_unexamined=not is_evidence(error),
     )
 
 
-def _build_unknown_data_error(members: Sequence[RecoverySource], fallback: str) -> Refused:
-    """Return the refusal to pass over members that do not say what data they have."""
-    reasons = "; ".join(f"{member.member}: {member.problem}" for member in members)
-    return Refused(
-        f"the newest data may still be on members that the repair cannot use ({reasons})",
-        "check these instances for a full disk and their security group for the ports 2378 to 2380, and run"
-        f" {REPAIR_COMMAND} again. {fallback}",
-    )
-
-
-def _describe_fallback(source: RecoverySource | None, names: Iterable[str]) -> str:
-    """Say how to go on without the data of these members and snapshots, and what that loses."""
-    if source:
-        return (
-            f"To go back to {source.label} instead, and lose all later writes,"
-            f" run {REPAIR_COMMAND} --give-up {format_command(','.join(sorted(names)))}"
+def build_repair_refusal(blocking: Sequence[DataCopy], source: RecoverySource | None) -> Refused:
+    """Return the refusal of a repair that would start from ``source``, and so discard data that may be newer."""
+    members = [copy for copy in blocking if copy.member]
+    if members:
+        text = (
+            f"the newest data may still be on members that the repair cannot use ({_list_problems(members)})"
         )
-    return (
-        "The repair has found no usable snapshot. To give up this data, look for an older one with"
-        f" etcd-resize snapshot --list, and run etcd-resize restore with it. {EXPIRED_SNAPSHOT_ADVICE}"
+        remedy = _join_remedies(members)
+    else:
+        label = RecoverySource(uri=blocking[0].key).label
+        text = (
+            f"{label} may have the newest data, so the repair does not pass it over ({blocking[0].problem})"
+        )
+        remedy = _join_remedies(blocking[:1])
+
+    if source is None:
+        return Refused(
+            text,
+            f"{remedy}. The repair has found no usable snapshot. To give up this data, look for an older one with"
+            f" etcd-resize snapshot --list, and run etcd-resize restore with it. {EXPIRED_SNAPSHOT_ADVICE}",
+        )
+
+    if members and not source.member:
+        remedy += f". {_NEW_MEMBERS_WARNING}"
+    purpose = f"To go back to {source.label} instead, and lose all later writes"
+    return DataAtRisk(text, remedy, GiveUpOffer(tuple(copy.name for copy in blocking), purpose))
+
+
+def build_restore_refusal(blocking: Sequence[DataCopy]) -> Refused:
+    """Return the refusal of a restore whose last snapshot would lack the data of these members."""
+    problems = _list_problems(blocking)
+    return DataAtRisk(
+        f"nothing was restored, because a last snapshot would lack data that may be the newest ({problems})",
+        f"{_join_remedies(blocking)}. A restore into a new stack, with --stack, leaves the members' data alone",
+        GiveUpOffer(tuple(copy.name for copy in blocking), "To lose that data for good instead"),
     )
+
+
+def _list_problems(members: Iterable[DataCopy]) -> str:
+    """Name each problem once, after the members that have it."""
+    names_by_problem: dict[str, list[str]] = {}
+    for copy in members:
+        names_by_problem.setdefault(copy.problem or "it has newer data", []).append(copy.member)
+    return "; ".join(f"{', '.join(names)}: {problem}" for problem, names in names_by_problem.items())
+
+
+def _join_remedies(copies: Iterable[DataCopy]) -> str:
+    remedies = dict.fromkeys(copy.remedy or RETRY_LATER_REMEDY for copy in copies)
+    return f"{'; '.join(remedies)}. Then run this command again"

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from etcd_resize.errors import Refused
 from etcd_resize.model.membership import DesiredMember, compute_quorum_size
 from etcd_resize.model.records import RecoveryRecord, State
+from etcd_resize.model.recovery.consent import DataAtRisk, GiveUpOffer
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 
@@ -70,10 +70,10 @@ def check_recovery_can_leave_running(
         return f"{cause}. These are too few for the quorum of the old cluster, so they can accept no write. {outlook}"
     if all(instance in abandoned or member in abandoned for instance, member in running.items()):
         return f"{cause}. {TWO_CLUSTERS_RISK}. You have accepted this with --abandon. {outlook}"
-    raise Refused(
+    raise DataAtRisk(
         f"{cause}. {TWO_CLUSTERS_RISK}. Nothing was rebuilt",
-        f"run this again when {' and '.join(conditions)}, and no data is lost. To accept the risk instead, add"
-        f" --abandon {','.join(sorted({*running.values()}))}",
+        f"run this again when {' and '.join(conditions)}, and no data is lost",
+        GiveUpOffer((), "To accept the risk instead", abandon=tuple(sorted(set(running.values())))),
     )
 
 

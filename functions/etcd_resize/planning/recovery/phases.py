@@ -13,11 +13,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.instance.agent import REVISION_BUMP
+from etcd_resize.model.data_verdict import DataVerdict
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.instance_status import UNREACHABLE
 from etcd_resize.model.membership import ClusterView, DesiredMember
-from etcd_resize.model.plan import Refuse, Step
+from etcd_resize.model.plan import Step
 from etcd_resize.model.records import (
     BOOTSTRAPPING,
     IDLE,
@@ -38,6 +40,7 @@ from etcd_resize.planning.health.startup import PendingStart, is_first_member_me
 from etcd_resize.planning.recovery.fencing import find_unstopped_instances
 from etcd_resize.planning.recovery.plans import SurvivingMembers, sort_stopped_members_by_revision
 from etcd_resize.planning.recovery.staging import StagingProgress, choose_staging_member
+from etcd_resize.planning.recovery.stakes import is_before_point_of_no_return
 from etcd_resize.planning.recovery.survivors import (
     find_intact_majority_error,
     find_members_with_data,
@@ -57,6 +60,8 @@ class Observation:
     """The size of the data from which a member is starting the new cluster, or 0 in any other phase."""
     pending_start: PendingStart | None = None
     """The members that are still starting, if they can bring a missing quorum back."""
+    divergences: tuple[Divergence, ...] = ()
+    """The members that may have writes which the cluster lacks. They can be found only before the stop."""
 
     @property
     def has_quorum(self) -> bool:
@@ -89,8 +94,11 @@ class RecoveryProgress:
     has_begun: bool = False
     """Whether this invocation has taken charge of stopping the members. Until then, even a stored phase ``stopped`` is
     not trusted, because an instance may have started since it was stored."""
-    needs_final_snapshot: bool = False
+    verdict: DataVerdict | None = None
+    """The data gate's permission to discard the data of the stopped members, or None until it has been given."""
     data: PreparedData | None = None
+    are_members_rechecked: bool = False
+    """Whether the members were seen to be unchanged after the data was prepared, which can take minutes."""
     failed_members: tuple[DesiredMember, ...] = ()
     """The members that have failed to start the new cluster."""
     staging: StagingProgress = field(default_factory=StagingProgress)
@@ -107,6 +115,14 @@ class ReportLostMembers(Step):
 
 
 @dataclass(frozen=True)
+class RefuseRebuild(Step):
+    """End the request, because a rebuild would not help. The error may offer to give data up."""
+
+    error: Refused
+    text = "refuse: {error}"
+
+
+@dataclass(frozen=True)
 class StageData(Step):
     """Make a member build the data of the new cluster while the old one still serves. Nothing is stored."""
 
@@ -119,8 +135,6 @@ class StageData(Step):
 class BeginRecovery(Step):
     """Store the checkpoint, and enter the phase ``stopping``."""
 
-    needs_final_snapshot: bool
-    """Whether the members' data must be saved once they have stopped."""
     text = "record that the members will be stopped"
 
 
@@ -146,6 +160,13 @@ class PrepareData(Step):
 
 
 @dataclass(frozen=True)
+class RecheckMembers(Step):
+    """Look at the instances that did not take part. If one has changed, stop the members and ask the gate again."""
+
+    text = "check that no absent member has come back"
+
+
+@dataclass(frozen=True)
 class ReportNoData(Step):
     """End the request, because no member has data. The command may restore ``snapshot_uri``, unless that is empty."""
 
@@ -157,6 +178,7 @@ class ReportNoData(Step):
 class AwaitNewInstances(Step):
     """Enter the phase ``replacing``, and end the request. The command then replaces all members."""
 
+    verdict: DataVerdict
     text = "leave the start of the cluster to new instances"
 
 
@@ -165,6 +187,7 @@ class ChooseBootstrapMember(Step):
     """Enter the phase ``bootstrapping``, which permits this member alone to start the new cluster."""
 
     member: DesiredMember
+    verdict: DataVerdict
     text = "start the new cluster on {member.name}"
 
 
@@ -242,25 +265,24 @@ def _decide_first_step(
         return AdoptRunningCluster(view.cluster_id) if recovery.unfinished else ReportLostMembers()
     if (is_same_restore or not snapshot) and should_continue_bootstrap(state, observation, request):
         return ContinueBootstrap()
-    if not snapshot and (refusal := _plan_refusal_of_rebuild(state, observation, request)):
-        return refusal
+    if not snapshot and (error := find_obstacle_to_rebuild(state, observation, request)):
+        return RefuseRebuild(error)
     if snapshot and (
         member := choose_staging_member(state, view, observation.survivors, snapshot, progress.staging)
     ):
         return StageData(member, snapshot)
-    return BeginRecovery(needs_final_snapshot=bool(snapshot) and not is_same_restore)
+    return BeginRecovery()
 
 
-def _plan_refusal_of_rebuild(
+def find_obstacle_to_rebuild(
     state: State, observation: Observation, request: RecoveryRequest
-) -> Refuse | None:
-    """Return a refusal if a repair must not stop the members, although the functions see no quorum."""
+) -> Refused | None:
+    """Return an error if a repair must not stop the members, although the functions see no quorum."""
     if pending := observation.pending_start:
-        return Refuse(pending.problem.text, pending.problem.remedy)
+        return Refused.from_problem(pending.problem)
     if request.lossless:
-        return Refuse("the cluster has just lost its quorum", f"run {REPAIR_COMMAND} again")
-    error = find_intact_majority_error(state, observation.view, observation.survivors, request.give_up)
-    return Refuse(error.problem.text, error.problem.remedy) if error else None
+        return Refused("the cluster has just lost its quorum", f"run {REPAIR_COMMAND} again")
+    return find_intact_majority_error(state, observation.view, observation.survivors, request.give_up)
 
 
 def is_continuation(state: State, request: RecoveryRequest) -> bool:
@@ -298,19 +320,40 @@ def _decide_step_after_stop(
 ) -> Step:
     """Decide how to get from stopped members to a member that starts the new cluster."""
     data = progress.data
-    if progress.needs_final_snapshot:
+    verdict = progress.verdict
+    if verdict is None and progress.requested_snapshot:
         return TakeFinalSnapshot()
-    if data is None:
+    if verdict is None or data is None:
         return PrepareData()
+
     if not (data.snapshot or data.owner):
         return ReportNoData("")
     # The user of a command of release 0.5 has not been asked about a snapshot yet.
     if data.source and request.min_revision is None and not find_members_with_data(state, survivors):
         return ReportNoData(data.source.uri)
-    if data.owner:
-        return ChooseBootstrapMember(data.owner)
-    candidates = find_bootstrap_candidates(survivors, progress)
-    return ChooseBootstrapMember(candidates[0]) if candidates else AwaitNewInstances()
+    if list_absent_members(survivors) and not progress.are_members_rechecked:
+        return RecheckMembers()
+
+    candidates = [data.owner] if data.owner else find_bootstrap_candidates(survivors, progress)
+    return ChooseBootstrapMember(candidates[0], verdict) if candidates else AwaitNewInstances(verdict)
+
+
+def list_absent_members(survivors: SurvivingMembers) -> list[ManagedMember]:
+    """Return the members whose instances exist, but whose agents have not stopped etcd for the recovery."""
+    return [
+        managed
+        for managed in survivors.members
+        if not (survivors.get_instance_status(managed).stopped or survivors.is_instance_terminated(managed))
+    ]
+
+
+def has_absent_member_changed(before: SurvivingMembers, after: SurvivingMembers) -> bool:
+    """Return whether an instance that did not take part in the stop now answers, or was started or stopped since."""
+    return any(
+        managed in after.responding_members
+        or before.is_instance_stopped(managed) != after.is_instance_stopped(managed)
+        for managed in list_absent_members(before)
+    )
 
 
 def find_bootstrap_candidates(survivors: SurvivingMembers, progress: RecoveryProgress) -> list[DesiredMember]:
@@ -338,6 +381,21 @@ def is_current_cluster_working(state: State, observation: Observation) -> bool:
     return bool(view and view.has_quorum and is_current_cluster(state, view))
 
 
+def has_latest_quorum(state: State, observation: Observation) -> bool:
+    """Return whether a quorum has answered that has all writes. An old one lacks those of a recovery's first member."""
+    is_old_cluster_latest = is_before_point_of_no_return(state, observation.survivors)
+    return is_current_cluster_working(state, observation) or (
+        observation.has_quorum and is_old_cluster_latest
+    )
+
+
+def list_divergences(state: State, observation: Observation) -> tuple[Divergence, ...]:
+    """Return the diverged members. Once a recovery has begun, only its checkpoint knows them."""
+    if state.checkpoint and is_before_point_of_no_return(state, observation.survivors):
+        return state.checkpoint.divergences
+    return observation.divergences
+
+
 def can_undo(state: State, survivors: SurvivingMembers) -> bool:
     """Return whether the old cluster can start again without any risk of a second cluster.
 
@@ -345,26 +403,11 @@ def can_undo(state: State, survivors: SurvivingMembers) -> bool:
     """
     return (
         state.checkpoint is not None
-        and _is_before_point_of_no_return(state, survivors)
+        and is_before_point_of_no_return(state, survivors)
         and not any(
             managed.name in survivors.legacy_member_names
             for managed in find_members_to_resume(state, survivors)
         )
-    )
-
-
-def _is_before_point_of_no_return(state: State, survivors: SurvivingMembers) -> bool:
-    """Return whether it is certain that no member has started a new cluster.
-
-    In the phase ``bootstrapping``, only the agent of the chosen member can prove that, by reporting that its etcd is
-    still stopped. A member that has started reports this again only after another stop command, and ``enter_stopping``
-    stores the result of this function before such a command is sent. A stopped or silent instance proves nothing.
-    """
-    if not (state.checkpoint and state.checkpoint.can_resume):
-        return False
-    return state.recovery.phase != BOOTSTRAPPING or any(
-        str(managed.desired) == state.bootstrap_member and survivors.get_instance_status(managed).stopped
-        for managed in survivors.members
     )
 
 
@@ -418,7 +461,7 @@ def enter_stopping(state: State, observation: Observation, run_id: str) -> State
     """
     recovery, survivors = state.recovery, observation.survivors
     if state.checkpoint:
-        checkpoint = replace(state.checkpoint, can_resume=_is_before_point_of_no_return(state, survivors))
+        checkpoint = replace(state.checkpoint, can_resume=is_before_point_of_no_return(state, survivors))
     else:
         checkpoint = RecoveryCheckpoint(
             state.cluster_id,
@@ -427,7 +470,10 @@ def enter_stopping(state: State, observation: Observation, run_id: str) -> State
             get_last_effective_recovery(state),
             can_resume=not recovery.unfinished,
             had_quorum=observation.has_quorum,
+            divergences=observation.divergences,
         )
+    checkpoint = replace(checkpoint, quorum_instances=_list_quorum_instances(state, observation))
+
     paused_instances = set(recovery.paused_instances)
     if checkpoint.can_resume and observation.has_quorum and not survivors.legacy_member_names:
         paused_instances |= {
@@ -446,6 +492,21 @@ def enter_stopping(state: State, observation: Observation, run_id: str) -> State
     return replace(state, recovery=recovery, checkpoint=checkpoint, settled=False)
 
 
+def _list_quorum_instances(state: State, observation: Observation) -> tuple[str, ...]:
+    """Return the instances of the latest quorum that a recovery stops through their agents, if there was a quorum."""
+    view = observation.view
+    if view and has_latest_quorum(state, observation):
+        hosts = {host for voter in view.voters if voter.health.serving for host in voter.hosts}
+        responding = observation.survivors.responding_members
+        return tuple(sorted(managed.instance for managed in responding if managed.identity.address in hosts))
+
+    # The first member of an interrupted recovery may have taken writes that the earlier quorum lacks.
+    has_new_history = state.recovery.phase == BOOTSTRAPPING and not is_before_point_of_no_return(
+        state, observation.survivors
+    )
+    return state.checkpoint.quorum_instances if state.checkpoint and not has_new_history else ()
+
+
 def record_stop_command(state: State, instance: str) -> State:
     """Return the state that must be stored before this instance is told to stop, because the response may be lost."""
     if not state.checkpoint:
@@ -460,36 +521,40 @@ def enter_stopped(state: State) -> State:
 
 
 def enter_bootstrapping(
-    state: State, survivors: SurvivingMembers, data: PreparedData, member: DesiredMember, now: float
+    state: State, survivors: SurvivingMembers, data: PreparedData, step: ChooseBootstrapMember, now: float
 ) -> State:
-    """Return the state that must be stored before ``member`` is told to start the new cluster.
+    """Return the state that must be stored before the chosen member is told to start the new cluster.
 
     The state names that member, so that two members never start a cluster each.
     """
-    recovery = _build_new_cluster_record(state, survivors, data, now).with_rejoined_member(
-        member.identity.address
-    )
-    return replace(
+    recovery = _build_new_cluster_record(state, survivors, data, step.verdict, now)
+    state = replace(
         state,
         cluster_id=0,
-        bootstrap_member=str(member),
+        bootstrap_member=str(step.member),
         recovery=replace(recovery, phase=BOOTSTRAPPING, unfinished=True),
         settled=False,
     )
+    return state.with_rejoined_member(step.member.identity.address)
 
 
-def enter_replacing(state: State, survivors: SurvivingMembers, data: PreparedData, now: float) -> State:
+def enter_replacing(
+    state: State, survivors: SurvivingMembers, data: PreparedData, step: AwaitNewInstances, now: float
+) -> State:
     """Return the state with which the next stack update starts the new cluster on new instances."""
-    recovery = replace(_build_new_cluster_record(state, survivors, data, now), phase=REPLACING)
+    recovery = replace(_build_new_cluster_record(state, survivors, data, step.verdict, now), phase=REPLACING)
     return replace(
         state, cluster_id=0, bootstrap_member="", recovery=recovery, checkpoint=None, settled=False
     )
 
 
 def _build_new_cluster_record(
-    state: State, survivors: SurvivingMembers, data: PreparedData, now: float
+    state: State, survivors: SurvivingMembers, data: PreparedData, verdict: DataVerdict, now: float
 ) -> RecoveryRecord:
     """Build the record that says from which data and at which revision the new cluster starts."""
+    if not all(verdict.find_release(managed.instance) for managed in state.members):
+        raise AssertionError("the data gate has not released the data of every member")
+
     snapshot = data.snapshot
     source_revision = survivors.statuses[data.owner.identity].revision if data.owner else 0
     source_revision = snapshot.revision if snapshot else source_revision
@@ -515,6 +580,7 @@ def _build_new_cluster_record(
         stale_addresses=tuple(sorted(stale_addresses)),
         abandoned_addresses=tuple(sorted(abandoned_addresses)),
         unstopped_instances=find_unstopped_instances(state, survivors),
+        verdict=verdict,
     )
 
 

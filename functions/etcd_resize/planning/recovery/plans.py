@@ -26,6 +26,8 @@ STOPPED_INSTANCE_STATES = frozenset({"stopped", "shutting-down", "terminated"})
 TERMINATED_INSTANCE_STATES = frozenset({"shutting-down", "terminated"})
 ETCD_STOP_TIMEOUT_SECONDS = 300.0
 """How long etcd may take to flush its data to disk and exit."""
+ETCD_REPLAY_TIMEOUT_SECONDS = 2700.0
+"""How long a crashed etcd may take to apply its log. The agent ends that wait earlier, by the size of the data."""
 FIRST_RELEASE_WITH_STOP = (0, 5, 0)
 """The first release whose instances support the command to stop etcd."""
 MAX_SNAPSHOT_CANDIDATES = 3
@@ -60,6 +62,16 @@ class SurvivingMembers:
     def get_agent_version(self, managed: ManagedMember) -> tuple[int, ...]:
         """Return a value that is greater for a newer agent. Several releases share one version of the protocol."""
         return (self.get_instance_status(managed).protocol, *managed.release)
+
+    def with_later_statuses(self, later: SurvivingMembers) -> SurvivingMembers:
+        """Return a copy in which the members of ``later`` have what was observed there."""
+        instances = {managed.instance for managed in later.members}
+        ec2_states = {
+            instance: state for instance, state in self.ec2_states.items() if instance not in instances
+        }
+        return SurvivingMembers(
+            self.members, {**self.statuses, **later.statuses}, {**ec2_states, **later.ec2_states}
+        )
 
     @property
     def responding_members(self) -> list[ManagedMember]:
@@ -197,11 +209,15 @@ def _build_stop_steps(
         if managed not in stopping and not must_wait:
             yield StopEtcd(managed.desired, is_serving=bool(member and member.health.serving))
     if stopping:
-        yield Wait(
-            "rest",
-            f"{_format_member_names(stopping)} has not stopped its etcd yet",
-            ETCD_STOP_TIMEOUT_SECONDS,
-        )
+        statuses = map(survivors.get_instance_status, stopping)
+        yield build_stop_wait(_format_member_names(stopping), statuses)
+
+
+def build_stop_wait(names: str, statuses: Iterable[InstanceStatus]) -> Wait:
+    """Return the wait for members that have received the command to stop etcd."""
+    if any(status.is_replaying for status in statuses):
+        return Wait("replay", f"{names} is still applying its write-ahead log", ETCD_REPLAY_TIMEOUT_SECONDS)
+    return Wait("rest", f"{names} has not stopped its etcd yet", ETCD_STOP_TIMEOUT_SECONDS)
 
 
 def _format_member_names(members: Iterable[ManagedMember]) -> str:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from enum import Enum, auto
 
+from etcd_resize.instance.agent import REVISION_BUMP
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery import snapshot_names
 
@@ -36,6 +37,17 @@ def classify_snapshot(uri: str, last_recovery: RecoveryRecord) -> Lineage:
     if uri == origin or (origin and has_time and snapshot_names.is_same_or_copy(uri, origin)):
         return Lineage.ORIGIN
     return Lineage.OBSOLETE if has_time and last_recovery.started_at else Lineage.UNKNOWN
+
+
+def choose_snapshot_for_undo(revisions: Mapping[str, int]) -> str:
+    """Return the one of a restore's last snapshots that has the newest replaced data. The keys are their URIs.
+
+    If members were stopped after a first snapshot, the second can come from a member that lags. One with bumped
+    revisions has the data of a new cluster whose first member has failed.
+    """
+    bumped_revision = min(revisions.values()) + REVISION_BUMP // 2
+    of_old_cluster = [uri for uri, revision in revisions.items() if revision < bumped_revision]
+    return max(of_old_cluster, key=lambda uri: (revisions[uri], uri))
 
 
 def replace_expired_origin(last_recovery: RecoveryRecord, uris: Iterable[str]) -> RecoveryRecord:

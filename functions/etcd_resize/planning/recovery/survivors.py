@@ -11,9 +11,10 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from etcd_resize.errors import REPAIR_COMMAND, Refused
-from etcd_resize.model.instance_status import READY, UNKNOWN, UNREACHABLE, InstanceStatus
+from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
+from etcd_resize.model.recovery.consent import DataAtRisk, GiveUpOffer
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.health.evidence import is_disk_full
 from etcd_resize.planning.health.links import NETWORK_REMEDY
@@ -158,32 +159,6 @@ def find_abandoned_members(state: State) -> set[str]:
     return {managed.name for managed in state.members if managed.identity.address in addresses}
 
 
-def find_members_with_unknown_data(state: State, survivors: SurvivingMembers) -> list[RecoverySource]:
-    """Return the members whose instances still exist, but do not say what data they have.
-
-    Members whose data an earlier recovery has already given up are skipped.
-    """
-    current_members = find_current_members(state)
-    return [
-        RecoverySource(managed.name, problem=_describe_silence(survivors, managed))
-        for managed in survivors.members
-        if survivors.get_instance_status(managed).state != READY
-        and not survivors.is_instance_terminated(managed)
-        and managed in current_members
-    ]
-
-
-def _describe_silence(survivors: SurvivingMembers, managed: ManagedMember) -> str:
-    """Say what is known about an instance that does not report its data."""
-    status = survivors.get_instance_status(managed)
-    if survivors.is_instance_stopped(managed):
-        return f"its instance {managed.instance} is stopped"
-    if status.state == UNREACHABLE:
-        return f"its instance {managed.instance} does not answer"
-    details = f" ({status.last_message})" if status.last_message else ""
-    return f"its instance {managed.instance} answers, but does not report its data{details}"
-
-
 def find_intact_majority_error(
     state: State, view: ClusterView | None, survivors: SurvivingMembers, give_up: Collection[str]
 ) -> Refused | None:
@@ -211,11 +186,10 @@ def find_intact_majority_error(
     quorum_size = compute_quorum_size(len(voters or survivors.members))
     if len(running) < max(quorum_size, 2):  # A single member has no network between it and others.
         return None
-    names = ",".join(sorted({*give_up, *running[max(quorum_size, 2) - 1 :]}))
-    return Refused(
+    return DataAtRisk(
         f"{', '.join(running)} are running and have their data, but do not form a quorum, so nothing was rebuilt",
-        f"check that they can reach each other, and {NETWORK_REMEDY}. To rebuild the cluster without some of them,"
-        f" run {REPAIR_COMMAND} --give-up {names}",
+        f"check that they can reach each other, and {NETWORK_REMEDY}",
+        GiveUpOffer(tuple(running[max(quorum_size, 2) - 1 :]), "To rebuild the cluster without some of them"),
     )
 
 
@@ -245,13 +219,11 @@ def check_some_disk_has_room(survivors: SurvivingMembers, give_up: Collection[st
     ):
         return
     names = sorted(managed.name for managed in candidates)
-    raise Refused(
+    raise DataAtRisk(
         f"the disks of {', '.join(names)} are full or read-only, so no cluster can start there, although their data"
         " may be intact",
-        "make room as docs/incidents/disk-full.md says, and etcd starts by itself."
-        f" To discard"
-        f" their data, and continue from a snapshot on new instances, run {REPAIR_COMMAND} --give-up"
-        f" {','.join(sorted({*give_up, *names}))}",
+        "make room as docs/incidents/disk-full.md says, and etcd starts by itself",
+        GiveUpOffer(tuple(names), "To discard their data, and continue from a snapshot on new instances"),
     )
 
 

@@ -117,17 +117,19 @@ def open_operations(world: SimulatedStack, terminal: Terminal | None = None) -> 
 
 
 def restore_without_replacements(
-    world: SimulatedStack, uri: str = "", terminal: Terminal | None = None
+    world: SimulatedStack, uri: str = "", terminal: Terminal | None = None, give_up: Collection[str] = ()
 ) -> LostMembers:
     """Restore a snapshot, by default the first, and return the members that the command would replace next."""
     with open_operations(world, terminal) as operations:
-        return Recovery(operations).restore_snapshot(uri or world.bucket.snapshots[0], dry_run=False)
+        return Recovery(operations, give_up=give_up).restore_snapshot(
+            uri or world.bucket.snapshots[0], dry_run=False
+        )
 
 
-def recover_without_replacements(world: SimulatedStack) -> LostMembers:
+def recover_without_replacements(world: SimulatedStack, give_up: Collection[str] = ()) -> LostMembers:
     """Recover the quorum, and return the members that the command would replace next."""
     with open_operations(world) as operations:
-        return Recovery(operations).recover_quorum(operations.fetch_health_report())
+        return Recovery(operations, give_up=give_up).recover_quorum(operations.fetch_health_report())
 
 
 def interrupt_restore(world: SimulatedStack, phase: str) -> None:

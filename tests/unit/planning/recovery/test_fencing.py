@@ -66,7 +66,7 @@ def test_user_is_warned_of_two_clusters_only_if_the_old_quorum_is_possible(
 def test_old_quorum_is_left_running_only_if_the_user_has_named_each_instance(abandoned: list[str]) -> None:
     with pytest.raises(Refused, match="i-copy") as refusal:
         fencing.check_recovery_can_leave_running({"i-1": "etcd-1"}, 3, abandoned, {"i-copy": "etcd-2"})
-    assert str(refusal.value).endswith("--abandon etcd-1,etcd-2")
+    assert refusal.value.offer.abandon == ("etcd-1", "etcd-2")
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,11 @@ import pytest
 from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
 from etcd_resize.errors import Refused
 from etcd_resize.instance.agent import REVISION_BUMP
+from etcd_resize.model.data_verdict import SAVED, DataVerdict, Release
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus, StagingResult, UploadResult
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
-from etcd_resize.model.plan import Refuse, Step
+from etcd_resize.model.plan import Step
 from etcd_resize.model.records import (
     BOOTSTRAPPING,
     IDLE,
@@ -57,6 +58,9 @@ RUNNING = InstanceStatus(READY, joined=True, upload=UploadResult())
 AT_REST = replace(RUNNING, stopped=True, revision=100)
 STEADY = replace(RUNNING, etcd_uptime_seconds=STEADY_UPTIME_SECONDS)
 DATA = PreparedData(snapshot=RestoreSnapshot("s3://bucket/a.db", "0" * 64, 1000, revision=50))
+VERDICT = DataVerdict(tuple(Release(managed.instance, SAVED) for managed in MEMBERS))
+BOOTSTRAP_FIRST = phases.ChooseBootstrapMember(MEMBERS[0].desired, VERDICT)
+REPLACE_ALL = phases.AwaitNewInstances(VERDICT)
 REPAIR = RecoveryRequest("etcd/stacks/etcd", "run", min_revision=0)
 
 
@@ -79,7 +83,7 @@ def build_states_of_a_restore() -> dict[str, State]:
     for managed in MEMBERS:
         stopping = phases.record_stop_command(stopping, managed.instance)
     stopped = phases.enter_stopped(stopping)
-    bootstrapping = phases.enter_bootstrapping(stopped, ALL_STOPPED.survivors, DATA, MEMBERS[0].desired, 1.0)
+    bootstrapping = phases.enter_bootstrapping(stopped, ALL_STOPPED.survivors, DATA, BOOTSTRAP_FIRST, 1.0)
     return {
         IDLE: idle,
         STOPPING: stopping,
@@ -87,7 +91,7 @@ def build_states_of_a_restore() -> dict[str, State]:
         BOOTSTRAPPING: bootstrapping,
         JOINING: bootstrapping.with_cluster_id(NEW_CLUSTER_ID),
         RESUMING: phases.enter_resuming(bootstrapping),
-        REPLACING: phases.enter_replacing(stopped, ALL_STOPPED.survivors, DATA, 1.0),
+        REPLACING: phases.enter_replacing(stopped, ALL_STOPPED.survivors, DATA, REPLACE_ALL, 1.0),
     }
 
 
@@ -168,8 +172,8 @@ def test_repair_does_not_stop_a_majority_that_has_come_back_since_the_preview(
     step = phases.decide_next_step(
         states[IDLE], observe(STEADY, STEADY, InstanceStatus()), REPAIR, RecoveryProgress()
     )
-    assert isinstance(step, Refuse)
-    assert "etcd-1, etcd-2 are running and have their data" in step.reason
+    assert isinstance(step, phases.RefuseRebuild)
+    assert "etcd-1, etcd-2 are running and have their data" in str(step)
 
 
 def test_repeated_restore_keeps_the_cluster_that_it_has_already_started(states: dict[str, State]) -> None:
@@ -225,14 +229,14 @@ def test_second_recovery_starts_above_the_first_although_no_member_has_its_revis
     states: dict[str, State],
 ) -> None:
     first = states[JOINING]
-    second = phases.enter_replacing(first, ALL_STOPPED.survivors, DATA, 2.0)
+    second = phases.enter_replacing(first, ALL_STOPPED.survivors, DATA, REPLACE_ALL, 2.0)
     assert second.recovery.revision == first.recovery.revision + REVISION_BUMP
 
 
 def test_member_that_starts_from_its_own_data_reaches_the_recorded_revision(states: dict[str, State]) -> None:
     owner = MEMBERS[0].desired
     state = phases.enter_bootstrapping(
-        states[STOPPED], ALL_STOPPED.survivors, PreparedData(owner=owner), owner, 1.0
+        states[STOPPED], ALL_STOPPED.survivors, PreparedData(owner=owner), BOOTSTRAP_FIRST, 1.0
     )
     assert AT_REST.revision + state.recovery.revision_bump == state.recovery.revision
 
@@ -307,10 +311,13 @@ def test_only_evidence_makes_data_damaged(output: str, *, is_damaged: bool) -> N
 def test_restore_starts_on_the_newest_agent_and_falls_back_to_an_older_one() -> None:
     old, new = replace(AT_REST, protocol=1), replace(AT_REST, protocol=2, revision=90)
     observation = observe(old, replace(old, revision=101), new)
-    state, progress = build_states_of_a_restore()[STOPPED], RecoveryProgress(has_begun=True, data=DATA)
+    state, progress = (
+        build_states_of_a_restore()[STOPPED],
+        RecoveryProgress(has_begun=True, data=DATA, verdict=VERDICT),
+    )
     for managed in reversed(MEMBERS):
         step = phases.decide_next_step(state, observation, REPAIR, progress)
-        assert step == phases.ChooseBootstrapMember(managed.desired)
+        assert step == phases.ChooseBootstrapMember(managed.desired, VERDICT)
         progress = replace(progress, failed_members=(*progress.failed_members, managed.desired))
 
 
@@ -322,19 +329,23 @@ SNAPSHOT_OF_A_REPAIR = replace(DATA, source=RecoverySource(uri="s3://bucket/a.db
 
 
 @pytest.mark.parametrize(
-    ("phase", "observation", "needs_final_snapshot"),
+    ("phase", "observation"),
     [
-        pytest.param(IDLE, WORKING, True, id="a working cluster"),
-        pytest.param(IDLE, observe(STEADY, STEADY, STEADY), True, id="a majority that forms no quorum"),
-        pytest.param(STOPPED, ALL_STOPPED, True, id="an interrupted recovery is not undone"),
-        pytest.param(JOINING, ALL_STOPPED, False, id="the same restore has saved the data already"),
+        pytest.param(IDLE, WORKING, id="a working cluster"),
+        pytest.param(IDLE, observe(STEADY, STEADY, STEADY), id="a majority that forms no quorum"),
+        pytest.param(STOPPED, ALL_STOPPED, id="an interrupted recovery is not undone"),
+        pytest.param(JOINING, ALL_STOPPED, id="the cluster of the same restore may have taken writes"),
     ],
 )
 def test_restore_saves_the_data_that_it_replaces(
-    states: dict[str, State], phase: str, observation: Observation, *, needs_final_snapshot: bool
+    states: dict[str, State], phase: str, observation: Observation
 ) -> None:
     step = phases.decide_next_step(states[phase], observation, REPAIR, RESTORE)
-    assert step == phases.BeginRecovery(needs_final_snapshot)
+    assert step == phases.BeginRecovery()
+
+    stopped = phases.enter_stopped(phases.enter_stopping(states[phase], observation, "run"))
+    begun = replace(RESTORE, has_begun=True)
+    assert phases.decide_next_step(stopped, ALL_STOPPED, REPAIR, begun) == phases.TakeFinalSnapshot()
 
 
 def test_finished_restore_of_the_same_snapshot_is_repeated_with_a_last_snapshot(
@@ -342,21 +353,21 @@ def test_finished_restore_of_the_same_snapshot_is_repeated_with_a_last_snapshot(
 ) -> None:
     finished = phases.enter_idle(states[JOINING])
     observation = observe(RUNNING, RUNNING, RUNNING, cluster_id=NEW_CLUSTER_ID)
-    assert phases.decide_next_step(finished, observation, REPAIR, RESTORE) == phases.BeginRecovery(
-        needs_final_snapshot=True
-    )
+    assert phases.decide_next_step(finished, observation, REPAIR, RESTORE) == phases.BeginRecovery()
 
 
 def test_repair_that_may_lose_no_write_does_not_rebuild_the_cluster(states: dict[str, State]) -> None:
     survivor, request = observe(RUNNING, InstanceStatus(), InstanceStatus()), replace(REPAIR, lossless=True)
-    assert isinstance(phases.decide_next_step(states[IDLE], survivor, request, RecoveryProgress()), Refuse)
+    assert isinstance(
+        phases.decide_next_step(states[IDLE], survivor, request, RecoveryProgress()), phases.RefuseRebuild
+    )
 
 
 def test_cluster_that_answers_without_a_quorum_does_not_count_as_working(states: dict[str, State]) -> None:
     view = ClusterView(OLD_CLUSTER_ID, (), has_quorum=False)
     observation = replace(observe(RUNNING, InstanceStatus(), InstanceStatus()), view=view)
     step = phases.decide_next_step(states[IDLE], observation, REPAIR, RecoveryProgress())
-    assert step == phases.BeginRecovery(needs_final_snapshot=False)
+    assert step == phases.BeginRecovery()
     stopping = phases.enter_stopping(states[IDLE], observation, "run")
     assert not stopping.recovery.paused_instances
     assert not phases.should_resume_old_cluster(stopping, observation)
@@ -367,27 +378,31 @@ def test_cluster_that_answers_without_a_quorum_does_not_count_as_working(states:
 @pytest.mark.parametrize(
     ("phase", "progress", "expected"),
     [
-        (STOPPING, {"needs_final_snapshot": True}, phases.StopMembers()),
-        (STOPPED, {"needs_final_snapshot": True, "data": DATA}, phases.TakeFinalSnapshot()),
+        (STOPPING, {"requested_snapshot": DATA.snapshot, "verdict": None}, phases.StopMembers()),
+        (
+            STOPPED,
+            {"requested_snapshot": DATA.snapshot, "verdict": None, "data": DATA},
+            phases.TakeFinalSnapshot(),
+        ),
         (STOPPED, {}, phases.PrepareData()),
         (STOPPED, {"data": PreparedData()}, phases.ReportNoData("")),
-        (STOPPED, {"data": DATA}, phases.ChooseBootstrapMember(MEMBERS[0].desired)),
+        (STOPPED, {"data": DATA}, BOOTSTRAP_FIRST),
         (
             STOPPED,
             {"data": PreparedData(owner=MEMBERS[2].desired)},
-            phases.ChooseBootstrapMember(MEMBERS[2].desired),
+            phases.ChooseBootstrapMember(MEMBERS[2].desired, VERDICT),
         ),
         (
             STOPPED,
             {"data": DATA, "failed_members": tuple(managed.desired for managed in MEMBERS)},
-            phases.AwaitNewInstances(),
+            REPLACE_ALL,
         ),
     ],
 )
 def test_members_stop_and_their_data_is_saved_before_a_new_cluster_starts(
     states: dict[str, State], phase: str, progress: dict[str, Any], expected: Step
 ) -> None:
-    begun = RecoveryProgress(has_begun=True, **progress)
+    begun = RecoveryProgress(has_begun=True, **{"verdict": VERDICT, **progress})
     assert phases.decide_next_step(states[phase], ALL_STOPPED, REPAIR, begun) == expected
 
 
@@ -411,7 +426,7 @@ def test_repair_falls_back_to_a_snapshot_only_if_the_user_was_asked(
     observation = observe(*[replace(AT_REST, revision=revision)] * 3)
     request, progress = (
         replace(REPAIR, min_revision=min_revision),
-        RecoveryProgress(has_begun=True, data=data),
+        RecoveryProgress(has_begun=True, data=data, verdict=VERDICT, are_members_rechecked=True),
     )
     step = phases.decide_next_step(states[STOPPED], observation, request, progress)
     assert isinstance(step, phases.ReportNoData) == is_reported
@@ -501,7 +516,7 @@ def test_member_that_was_not_stopped_is_abandoned_and_only_a_restore_makes_data_
 ) -> None:
     survivors = observe(AT_REST, AT_REST, InstanceStatus()).survivors
     restore, repair = (
-        phases.enter_bootstrapping(states[STOPPED], survivors, data, MEMBERS[0].desired, 1.0).recovery
+        phases.enter_bootstrapping(states[STOPPED], survivors, data, BOOTSTRAP_FIRST, 1.0).recovery
         for data in (DATA, SNAPSHOT_OF_A_REPAIR)
     )
     assert restore.abandoned_addresses == repair.abandoned_addresses == ("10.0.0.3",)

@@ -1,0 +1,243 @@
+"""Collect the facts about the data that a recovery would discard, in the form that the data gate judges.
+
+This module decides nothing. ``planning.data_gate`` does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+
+from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.model.data_verdict import GIVEN_UP, NO_NEWER, DataVerdict, Release
+from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.formats.versions import parse_version
+from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
+from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.records import BOOTSTRAPPING, ManagedMember, RecoveryRecord, State
+from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.planning.data_gate import DataCopy
+from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.survivors import indicates_damaged_data, indicates_host_problem
+
+REVISION_BUMP_VERSION = (3, 5, 10)
+"""The first version of etcd that can bump the revision in a restore."""
+_NO_SURVIVORS = SurvivingMembers((), {}, {})
+
+
+def is_before_point_of_no_return(state: State, survivors: SurvivingMembers = _NO_SURVIVORS) -> bool:
+    """Return whether a recovery has begun, and it is certain that no member has started its new cluster.
+
+    In the phase ``bootstrapping``, only the agent of the chosen member can prove that, by reporting that its etcd is
+    still stopped. A member that has started reports this again only after another stop command, and ``enter_stopping``
+    stores the result of this function before such a command is sent. A stopped or silent instance proves nothing.
+    """
+    if not (state.checkpoint and state.checkpoint.can_resume):
+        return False
+    return state.recovery.phase != BOOTSTRAPPING or any(
+        str(managed.desired) == state.bootstrap_member and survivors.get_instance_status(managed).stopped
+        for managed in survivors.members
+    )
+
+
+def get_admitted_recovery(state: State, survivors: SurvivingMembers = _NO_SURVIVORS) -> RecoveryRecord:
+    """Return the record of the last recovery that may have passed its point of no return."""
+    if state.checkpoint and is_before_point_of_no_return(state, survivors):
+        return state.checkpoint.recovery
+    return state.recovery
+
+
+def find_earlier_release(
+    state: State, managed: ManagedMember, survivors: SurvivingMembers = _NO_SURVIVORS
+) -> Release | None:
+    """Return the stored verdict about a member that a recovery has left behind, or None for any other member."""
+    recovery = get_admitted_recovery(state, survivors)
+    if recovery.verdict is not None:
+        return recovery.verdict.find_release(managed.instance)
+
+    # Release 0.16 or older has stored no verdict, and its recovery counts as admitted.
+    is_left_behind = managed.identity.address in {*recovery.stale_addresses, *recovery.abandoned_addresses}
+    awaits_join = not _get_cluster_id(state, survivors) and managed != state.first_member
+    if recovery.number and (is_left_behind or awaits_join):
+        return Release(managed.instance, GIVEN_UP)
+    return None
+
+
+def _get_cluster_id(state: State, survivors: SurvivingMembers) -> int:
+    """Return the ID of the cluster that may have served clients last, or 0 if that cluster has not answered yet."""
+    if state.checkpoint and is_before_point_of_no_return(state, survivors):
+        return state.checkpoint.cluster_id
+    return state.cluster_id
+
+
+def list_instances_of_current_cluster(state: State) -> list[str]:
+    """Return the instances that may start without bringing a cluster back that a recovery has replaced.
+
+    Past the point of no return, these are only the first member and those that have joined it.
+    """
+    return [managed.instance for managed in state.members if not find_earlier_release(state, managed)]
+
+
+def is_left_behind(copy: DataCopy) -> bool:
+    """Return whether a member's data is not part of the current cluster's history, because a recovery discarded it."""
+    return copy.earlier_release is not None and copy.earlier_release.reason != NO_NEWER
+
+
+def is_quorum_readable(state: State, survivors: SurvivingMembers) -> bool:
+    """Return whether the recovery has stopped a quorum, and enough of it still answers to have all its writes."""
+    if not (state.checkpoint and state.checkpoint.quorum_instances):
+        return False
+
+    quorum = set(state.checkpoint.quorum_instances)
+    readable = {
+        managed.instance
+        for managed in survivors.responding_members
+        if managed.instance in quorum and survivors.get_instance_status(managed).revision
+    }
+    return readable == quorum or len(readable) >= compute_quorum_size(len(state.members))
+
+
+def list_member_copies(
+    state: State,
+    survivors: SurvivingMembers,
+    sources: Mapping[str, RecoverySource],
+    divergences: Collection[Divergence],
+) -> list[DataCopy]:
+    """Return the facts about the data of every member. ``sources`` has what was read from the agents, by name."""
+    by_instance = {divergence.instance: divergence for divergence in divergences}
+    copies = []
+    for managed in survivors.members:
+        copy = _describe_member(survivors, managed, sources.get(managed.name))
+        copy = replace(copy, earlier_release=find_earlier_release(state, managed, survivors))
+
+        if divergence := by_instance.get(managed.instance):
+            copy = _mark_as_diverged(copy, divergence)
+        elif _may_reuse_revisions(state, survivors, managed):
+            copy = replace(
+                copy,
+                is_diverged=True,
+                problem=copy.problem or "it may have taken writes since a restore",
+                remedy=copy.remedy or "repeat that restore, which saves these writes first",
+            )
+        copies.append(copy)
+
+    return copies
+
+
+def list_snapshot_copies(passed_over: Iterable[RecoverySource]) -> list[DataCopy]:
+    """Return the facts about the snapshots that a repair cannot use."""
+    return [
+        DataCopy(
+            source.uri,
+            revision=source.revision,
+            is_damaged=source.is_damaged,
+            problem=source.problem,
+            remedy=source.remedy,
+        )
+        for source in passed_over
+    ]
+
+
+def list_unusable_members(
+    copies: Iterable[DataCopy], verdict: DataVerdict, give_up: Collection[str]
+) -> tuple[RecoverySource, ...]:
+    """Return the members whose writes a repair may lose, because their data is damaged or given up.
+
+    The command stops the instances of the latter, and replaces them.
+    """
+    given_up = verdict.list_keys(GIVEN_UP)
+    return tuple(
+        RecoverySource(copy.member, revision=copy.revision, problem=copy.problem, is_damaged=copy.is_damaged)
+        for copy in sorted(copies, key=lambda copy: copy.member)
+        if copy.problem
+        and not is_left_behind(copy)
+        and (copy.is_damaged or copy.key in given_up or copy.member in give_up)
+    )
+
+
+def _describe_member(
+    survivors: SurvivingMembers, managed: ManagedMember, source: RecoverySource | None
+) -> DataCopy:
+    """Return what EC2 and the member's agent show about its data."""
+    copy = DataCopy(managed.instance, managed.name)
+    status = survivors.get_instance_status(managed)
+
+    if survivors.is_instance_terminated(managed):
+        return replace(copy, is_gone=True)
+    if status.state != READY:
+        return _describe_silent_member(survivors, managed)
+    if source:
+        return _describe_read_member(copy, source, status)
+    if status.joined or status.revision:  # It has the data from before a restore.
+        return replace(copy, revision=status.revision)
+
+    # An agent that cannot read its volume finds no data, either.
+    if not status.data_lost and indicates_host_problem(status.fatal_error or ""):
+        return replace(copy, problem=f"its data cannot be read ({status.fatal_error})")
+    return replace(copy, is_gone=True)
+
+
+def _describe_read_member(copy: DataCopy, source: RecoverySource, status: InstanceStatus) -> DataCopy:
+    """Add what the agent has reported about a member's data."""
+    copy = replace(
+        copy,
+        revision=source.revision,
+        is_damaged=source.is_damaged,
+        problem=source.problem,
+        remedy=source.remedy,
+    )
+    if not status.is_revision_lower_bound:
+        return copy
+
+    return replace(
+        copy,
+        is_revision_lower_bound=True,
+        is_damaged=copy.is_damaged or indicates_damaged_data(status.fatal_error or ""),
+        problem=copy.problem or "its etcd does not start, so its log may have further writes",
+        remedy=copy.remedy or "find the cause with etcd-resize status",
+    )
+
+
+def _describe_silent_member(survivors: SurvivingMembers, managed: ManagedMember) -> DataCopy:
+    """Return what is known about an instance that does not report its data, and how to make it do so."""
+    copy = DataCopy(managed.instance, managed.name)
+    status = survivors.get_instance_status(managed)
+    subject = f"its instance {managed.instance}"
+    restart = format_command("etcd-resize", "restart", managed.name)
+
+    if survivors.is_instance_stopped(managed):
+        return replace(copy, problem=f"{subject} is stopped", remedy=f"start it with {restart}")
+    if status.state == UNREACHABLE:
+        return replace(
+            copy,
+            is_out_of_reach=True,
+            problem=f"{subject} does not answer",
+            remedy="check these instances and their security group for the ports 2378 to 2380",
+        )
+
+    details = f" ({status.last_message})" if status.last_message else ""
+    return replace(
+        copy,
+        is_out_of_reach=True,
+        problem=f"{subject} answers, but does not report its data{details}",
+        remedy="check these instances for a full disk",
+    )
+
+
+def _mark_as_diverged(copy: DataCopy, divergence: Divergence) -> DataCopy:
+    return replace(
+        copy,
+        is_diverged=True,
+        is_saved=bool(divergence.snapshot),
+        problem=copy.problem or "it may have writes that the cluster lacks",
+        remedy=", and ".join(filter(None, (copy.remedy, f"save its data with {REPAIR_COMMAND}"))),
+    )
+
+
+def _may_reuse_revisions(state: State, survivors: SurvivingMembers, managed: ManagedMember) -> bool:
+    """Return whether this member may have started a restored cluster whose revisions repeat those of the old one."""
+    version = parse_version(survivors.get_instance_status(managed).version)
+    is_unfinished_restore = not _get_cluster_id(state, survivors) and bool(state.recovery.stale_addresses)
+    lacks_bump = version is not None and version < REVISION_BUMP_VERSION
+    return managed == state.first_member and is_unfinished_restore and lacks_bump
