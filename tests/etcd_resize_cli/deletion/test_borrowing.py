@@ -84,7 +84,7 @@ class Borrower(DeletableCluster):
 
 
 def read_refusal(cluster: DeletableCluster, *options: str) -> str:
-    with pytest.raises(CommandFailedError, match=r"^nothing was deleted") as refusal:
+    with pytest.raises(CommandFailedError, match=r"(?m)^nothing was deleted") as refusal:
         cluster.run_delete(*options)
     assert (cluster.deletion_modes, cluster.instances["i-1"].is_protected) == ([], True)
     return str(refusal.value)

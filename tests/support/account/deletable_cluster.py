@@ -198,6 +198,8 @@ class DeletableCluster:
     def account(self) -> FakeAccount:
         account = FakeAccount(clock=FakeClock(self.now))
         account.refresh_service = self._refresh_service
+        group = {"GroupId": "sg-1", "IpPermissions": [], "IpPermissionsEgress": []}
+        account.responses["describe_security_groups"] = {"SecurityGroups": [group]}
         return account
 
     @cached_property
@@ -220,7 +222,7 @@ class DeletableCluster:
         if self.deletion_modes:  # The resources are those that the last deletion has left.
             return
         blocking = {
-            "SecurityGroup": ResourceRecord(
+            "MemberSecurityGroup": ResourceRecord(
                 "AWS::EC2::SecurityGroup", "sg-1", delete=self._delete_first_resource
             ),
             "HostedZone": ResourceRecord(
