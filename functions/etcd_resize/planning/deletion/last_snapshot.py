@@ -261,8 +261,9 @@ def _find_access_problems(assessment: Assessment) -> Iterator[Problem]:
 
 
 def _find_stopped_instance_problems(blocked: Sequence[AssessedMember]) -> Iterator[Problem]:
-    """Yield a problem if the instances of unsaved members are stopped."""
-    if stopped := [member.instance for member in blocked if member.instance and member.instance.is_stopped]:
+    """Yield a problem if the instances of unsaved members are stopped. A diverged member needs more than a start."""
+    instances = [member.instance for member in blocked if member.instance and not member.divergence]
+    if stopped := [instance for instance in instances if instance.is_stopped]:
         yield Problem(
             "stopped",
             "stopped instances may have the newest data",

@@ -219,7 +219,7 @@ def test_quorum_covers_a_silent_member_without_an_upload() -> None:
 
 
 @pytest.mark.parametrize(
-    ("member", "refusal"), [("rebooted", ""), ("silent", "split"), ("stopped", "stopped")]
+    ("member", "refusal"), [("rebooted", ""), ("silent", "split"), ("stopped", "split")]
 )
 def test_quorum_does_not_cover_a_diverged_member(member: str, refusal: str) -> None:
     assessment = assess(f"serving serving {member}", divergences=(Divergence("etcd-3", "i-3", "ahead"),))
