@@ -93,7 +93,7 @@ def record_event(state: State, event: ClusterEvent) -> State:
         # An earlier release has also taken the cleanup of a rename for a deletion.
         is_doubtful = event.action == "Create" and state.has_data and not state.resource.logical_id
         resource = ClusterResourceRecord(event.logical_id, may_have_predecessor=is_doubtful)
-    return replace(state, resource=resource, deleting=False)
+    return replace(state, resource=resource, deleting=False, deletion_verdict=None)
 
 
 def forget_cluster(state: State, stack_id: str) -> State:

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, Request, format_cluster_physical_id
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Lock, ManagedStack
-from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
+from etcd_resize.errors import Overtaken, Refused, Retryable
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.records import State
 from etcd_resize.planning import lifecycle
@@ -159,9 +159,8 @@ def _can_forget(services: Services, request: Request, state: State) -> bool:
 
     # Members that could not leave a shared cluster still vote in it. The next resize removes them.
     if state.members and state.external_endpoints:
-        with suppress(Missing):
-            view = ManagedStack(services, request.prefix).try_to_read_view()
-            return not (view and view.has_any_host(state.addresses))
+        view = ManagedStack(services, request.prefix).try_to_read_view()
+        return not (view and view.has_any_host(state.addresses))
     return True
 
 

@@ -61,21 +61,23 @@ def _find_stored_attributes(
     """
     identity, previous = properties.identity, request.previous_identity
     record = services.state_store.read_member_record(identity)
+    stored = _get_attributes(record) if record and record.response else None
     if record and _should_reuse_stored_response(record, request):
-        return _get_attributes(record)
+        return stored
 
     state = ManagedStack(services, properties.settings_prefix).state
     is_known = identity in {previous, *(managed.identity for managed in state.members)}
-    if request.action == "Update" and is_known and not (record and record.response):
+    if request.action == "Update" and is_known and not stored:
         raise Missing(get_member_record_key(identity))
 
     # The resource may have got another logical ID, so the address tells whether the instance exists.
     running = _find_running_member(services, state, identity.address)
-    # Release 0.16 has accepted new names, which the stored state does not show.
-    if record and record.response and running and (running == identity or request.action == "Create"):
-        return _get_attributes(record)
     if running == identity:
-        raise Missing(get_member_record_key(identity))
+        if not stored:
+            raise Missing(get_member_record_key(identity))
+        return stored
+    if running and stored and request.action == "Create":
+        return stored  # Release 0.16 has accepted this name, but the stored state still has the first one.
 
     keeps_address = request.action == "Update" and previous and previous.address == identity.address
     current = previous if keeps_address else running

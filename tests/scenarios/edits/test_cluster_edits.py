@@ -54,7 +54,8 @@ def store_as(editor: TemplateEditor, release: str) -> None:
 def assert_cluster_is_managed(world: FakeStack) -> None:
     assert world.list_member_names() == ["etcd-1", "etcd-2", *world.existing]
     assert world.list_termination_protected_members() == ["etcd-1", "etcd-2"]
-    assert not world.stack().state.deleting
+    state = world.stack().state
+    assert (state.deleting, state.deletion_verdict) == (False, None)
 
 
 def assert_cluster_is_deleted(world: FakeStack) -> None:
