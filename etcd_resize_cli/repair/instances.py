@@ -102,20 +102,15 @@ class InstanceControl:
 
         return self._apply_to_all(try_start, instances, "starting the instances")
 
-    def restart(
-        self, instances: Collection[MemberInstance], abandoned: Collection[str] = ()
-    ) -> list[MemberInstance]:
+    def restart(self, instances: Collection[MemberInstance]) -> list[MemberInstance]:
         """Stop and start these instances at the same time, and return those that EC2 could not stop or start.
 
-        This does not wait until the others have booted. The IDs in ``abandoned`` get only one attempt.
+        This does not wait until the others have booted.
         """
 
         def try_restart(instance: MemberInstance, failed_zones: Collection[str]) -> bool:
             verbs = ("start",) if instance.state == "stopped" else ("stop", "start")
-            may_retry = instance.id not in abandoned
-            return all(
-                self._try_ec2_action(verb, instance, failed_zones, may_retry=may_retry) for verb in verbs
-            )
+            return all(self._try_ec2_action(verb, instance, failed_zones, may_retry=True) for verb in verbs)
 
         return self._apply_to_all(try_restart, instances, "restarting the instances")
 

@@ -91,7 +91,7 @@ def try_regain_quorum(
 
     These members may have the newest data. Raise CommandError if the user does not confirm a restart that could
     disturb a working cluster. Members that are still starting are awaited instead. The members in ``given_up`` are
-    neither restarted nor awaited, and the instance IDs in ``abandoned`` get only one attempt.
+    neither restarted nor awaited, and neither are the running instances with the IDs in ``abandoned``.
     """
     if not _Revival(operations, given_up, abandoned).restart_and_wait_for_quorum():
         for partition in operations.fetch_health_report().select_problems("partition"):
@@ -116,7 +116,6 @@ class _Revival:
     ) -> None:
         self._operations = operations
         self._given_up = given_up
-        self._abandoned = abandoned
         self._unusable = list_abandoned_addresses(operations)
         """The addresses of the instances that are not to be started, and of those that EC2 could not restart."""
         self._booted_at: dict[str, float] = {}
@@ -125,11 +124,13 @@ class _Revival:
         """The addresses of the members whose restart the user's confirmation does not cover."""
         self._assessment = operations.assess_cluster()
         """The latest assessment."""
-        self._unusable |= {
-            member.address
-            for member in self._assessment.members
-            if member.name in given_up and not member.is_responding
-        }
+
+        silent = [member for member in self._assessment.members if not member.is_responding]
+        for member in silent:
+            instance = member.instance
+            is_abandoned = instance and instance.id in abandoned and not instance.is_stopped
+            if is_abandoned or member.name in given_up:
+                self._unusable.add(member.address)
 
     def restart_and_wait_for_quorum(self) -> bool:
         """Restart the silent members unless starting ones bring the quorum back, and return whether there is one."""
@@ -191,7 +192,7 @@ class _Revival:
                 continue
             gate.admit(disruption, is_confirmed=is_confirmed)
             instances = [member.instance for member in members if member.instance]
-            failed = _restart_instances(operations, instances, self._abandoned)
+            failed = _restart_instances(operations, instances)
             self._unusable |= {instance.address for instance in failed}
             booted = [instance for instance in instances if instance.address not in self._unusable]
             self._booted_at |= {instance.address: time.monotonic() for instance in booted}
@@ -310,13 +311,13 @@ def _wait_for_quorum(
 
 
 def _restart_instances(
-    operations: StackOperations, instances: Collection[MemberInstance], abandoned: Collection[str]
+    operations: StackOperations, instances: Collection[MemberInstance]
 ) -> list[MemberInstance]:
     """Restart these instances, wait until they have booted, and return those that EC2 could not restart."""
     operations.console.print(
         f"Restarting {', '.join(instance.member for instance in instances)}. The data stays."
     )
-    return _wait_for_boot(operations, instances, operations.instances.restart(instances, abandoned))
+    return _wait_for_boot(operations, instances, operations.instances.restart(instances))
 
 
 def _wait_for_boot(

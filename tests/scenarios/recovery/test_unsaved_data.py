@@ -228,7 +228,7 @@ def test_undeclared_outage_of_a_zone_needs_two_commands_and_one_minute_of_retrie
 
     account.run(command)
     assert len(get_served_writes(world)) == 3
-    assert world.state.recovery.started_at - began_at < 150
+    assert world.state.recovery.started_at - began_at < 3 * 60
 
 
 def test_abandoning_gives_up_no_instance_that_ec2_can_stop() -> None:
