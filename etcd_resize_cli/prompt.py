@@ -59,7 +59,7 @@ class Prompt:
             return shown
 
         baseline = _Baseline(self.account, self.stack.name, self.stack)
-        confirm_with_stack_name(self.stack.name, self.action, self.abort_message)
+        _ask_for_stack_name(self.stack.name, self.action, self.abort_message)
         return baseline.observe_again(get_terms(shown), observe, get_terms, self.abort_message)
 
     def confirm_fixed_terms(self) -> None:
@@ -168,9 +168,7 @@ def _describe_outdated_confirmation(differences: Iterable[str], abort_message: s
     return "\n".join(lines)
 
 
-def confirm_with_stack_name(
-    name: str, action: str = "do this", abort_message: str = "nothing was changed"
-) -> None:
+def _ask_for_stack_name(name: str, action: str, abort_message: str) -> None:
     """Ask the user to type the name of the stack as confirmation. Raise CommandError for any other input."""
     denials.warn_about_skipped_steps()
     print(f"Type the name of the stack, {name}, to {action}: ", end="", flush=True)
