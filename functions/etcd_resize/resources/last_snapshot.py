@@ -18,7 +18,7 @@ from etcd_resize.engine.recovery.snapshot_validation import (
     replace_origin_if_unreadable,
 )
 from etcd_resize.engine.snapshots import take_snapshot
-from etcd_resize.errors import Problem, Refused, Retryable, Unreached, UnusableSource
+from etcd_resize.errors import Problem, Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.maintenance.observation import add_comparison_and_history, observe_members
@@ -290,8 +290,9 @@ class LastSnapshotSaver:
             uri = self._retry(save, Refused, Retryable)
         except Refused as error:
             logger.warning("cannot save %s: %s", source.label, error)
-            is_damaged = not source.member and _proves_damage(error)
-            self._failures.append(replace(record_failure(source, error), is_damaged=is_damaged))
+            failure = record_failure(source, error)
+            is_damaged = failure.is_damaged or (not source.member and _has_wrong_checksum(error))
+            self._failures.append(replace(failure, is_damaged=is_damaged))
             self._has_failed_call |= is_outage(error)
         else:
             self._saved.append(source)
@@ -339,8 +340,6 @@ class LastSnapshotSaver:
         return error_type(f"cannot take the last snapshot: {refusal.text}", refusal.remedy)
 
 
-def _proves_damage(error: Refused) -> bool:
-    """Return whether the copy of a snapshot has failed because the file is unreadable, or has a wrong checksum."""
-    causes = error.list_causes()
-    has_wrong_checksum = isinstance(causes[-1], Retryable) and not isinstance(causes[-1], Unreached)
-    return has_wrong_checksum or any(isinstance(cause, UnusableSource) for cause in causes)
+def _has_wrong_checksum(error: Refused) -> bool:
+    """Return whether the copy of a snapshot has kept failing its verification. A failed call to S3 is no Retryable."""
+    return type(error.list_causes()[-1]) is Retryable

@@ -36,6 +36,16 @@ def hide_survivor() -> SweptStack:
     return situations.break_hosts(situations.leave_one_survivor(), 3, is_firewalled=True)
 
 
+def hide_survivor_that_a_restore_had_released() -> SweptStack:
+    """Let etcd-3 rejoin after a restore has saved its old data, and then keep the only copy of a new write."""
+    world = situations.create_healthy_stack()
+    restore = f"etcd-resize restore {world.bucket.snapshots[-1]} --yes"
+    Deletion.cluster_type(world).account.run(restore).check_exit_status()
+    world.take_snapshot()
+    world.write()
+    return situations.break_hosts(situations.terminate_members(world, 1, 2), 3, is_firewalled=True)
+
+
 def keep_survivor_from_the_bucket() -> SweptStack:
     world = reboot_survivor()
     get_host(world, 3).machine.unsendable = True
@@ -69,6 +79,12 @@ def test_command_finishes_without_a_loss(arrange: Callable[[], SweptStack]) -> N
     cluster.account.run("etcd-resize delete --yes").check_exit_status()
     assert (cluster.stack.status, world.hosts) == ("DELETE_COMPLETE", {})
     assert writes <= world.collect_kept_writes()
+
+
+def test_verdict_of_a_finished_recovery_releases_no_later_writes() -> None:
+    world = hide_survivor_that_a_restore_had_released()
+    with pytest.raises(Refused, match="etcd-3 may have newer data"):
+        send_delete(world)
 
 
 def test_missed_requests_at_the_end_of_the_wait_do_not_refuse() -> None:

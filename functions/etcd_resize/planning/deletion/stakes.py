@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from etcd_resize.model.data_verdict import GIVEN_UP, Release
+from etcd_resize.model.data_verdict import Release
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.data_gate import DataCopy
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Condition, Quorum
 from etcd_resize.planning.health.startup import is_starting
+from etcd_resize.planning.recovery.stakes import find_earlier_release
 from etcd_resize.planning.recovery.survivors import (
     describe_unreadable_database,
-    find_current_members,
     indicates_host_problem,
 )
 
@@ -79,12 +79,8 @@ class DeletionEvidence:
 
 def collect_earlier_releases(state: State) -> dict[str, Release]:
     """Return the verdict about each member that a recovery has left behind, by instance ID."""
-    current = find_current_members(state)
-    return {
-        managed.instance: Release(managed.instance, GIVEN_UP)
-        for managed in state.members
-        if managed not in current
-    }
+    releases = (find_earlier_release(state, managed) for managed in state.members)
+    return {release.key: release for release in releases if release}
 
 
 def get_instance_id(assessment: Assessment, member: AssessedMember) -> str:
