@@ -227,7 +227,7 @@ def test_deployment_lists_the_users_resources_and_refuses_before_any_change(line
 def test_other_subcommands_name_the_users_resources_that_are_at_stake(line: str) -> None:
     terminal = run(stack_kinds.create_edited_stack().account, line)
     assert terminal.exit_status == 0
-    assert re.search(r"Warning: .*Orders \(AWS::SNS::Topic\)", terminal.stderr)
+    assert re.search(r"Warning: .*Orders \(AWS::SNS::Topic\)", terminal.output)
 
 
 def test_clone_with_the_edited_template_can_deploy_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -70,4 +70,4 @@ def warn_about_deleted_resources(account: Account, stack: Stack) -> None:
         )
 
     for warning in warnings:
-        print(f"Warning: {warning}.", file=sys.stderr)
+        print(f"Warning: {warning}.")
