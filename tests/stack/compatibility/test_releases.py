@@ -31,7 +31,9 @@ from tests.support.processes.installers import KUBEADM, run_installer_cluster
 from tests.support.stacks.client_certificates import read_issued_credentials, try_credentials_on_each_member
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
 from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
+from tests.support.stacks.instances import stop_members
 from tests.support.stacks.kms_keys import create_key, turn_on_bucket_keys
+from tests.support.stacks.refusals import find_offered_command
 from tests.support.stacks.security_groups import follow_advice, revoke_rules
 
 pytestmark = pytest.mark.stack
@@ -425,6 +427,61 @@ def test_this_command_works_on_the_last_release_and_its_command_works_on_this_on
     assert f"this stack was deployed with release {read_version()}, and this is release" in printed
     assert (playground.describe_stack(world.stack) or {})["StackStatus"] == "UPDATE_ROLLBACK_COMPLETE"
     assert (world.fingerprint_machines(), read_test_keys(world)) == (machines, {b"kept"})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("older_part", ["command", "stack"])
+@pytest.mark.parametrize(
+    "release",
+    [archive for archive in files.list_release_archives() if files.get_archive_version(archive) == "0.16.0"],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_stopped_member_blocks_a_recovery_until_the_printed_command_gives_it_up(
+    release: BuiltRelease, older_part: str, new_world: NewWorld, tmp_path: Path
+) -> None:
+    """Either the command or the stack is of the last release that has discarded such a member without a refusal."""
+    playground = release.playground
+    world = new_world(playground, f"old{older_part}")
+    if older_part == "command":
+        world.resize(2)
+        program = install_released_command(release, tmp_path / "released")
+    else:
+        parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}
+        assert playground.deploy(world.stack, parameters, template=release.template).ok
+        program = "etcd-resize"
+    shell = DocShell(world, tmp_path).use_policy("on-call")
+
+    def run_until_refused(arguments: str) -> str:
+        """Assert that the recovery changes no machine, and return the command that it offers, for ``program``."""
+        machines = world.fingerprint_machines()
+        refusal = shell.run_verbatim([f"! {program} --stack {world.stack} {arguments} --yes"])
+        assert f"its instance {world.get_machine(2).instance} is stopped" in refusal, refusal
+        assert world.fingerprint_machines() == machines
+
+        command = find_offered_command(refusal)
+        assert command.endswith(f" --give-up {world.stack}-2")
+        return program + command.removeprefix("etcd-resize")
+
+    put_key(world, b"kept")
+    (snapshot,) = re.findall(r"s3://\S+\.db", shell.run_commands(["etcd-resize snapshot"]))
+    put_key(world, b"k/after the snapshot")
+    stop_members(world, [2])
+
+    shell.run_verbatim([run_until_refused(f"restore {snapshot}")], answers=f"{world.stack}\n")
+    world.wait_for_healthy_voters(2)
+    assert read_test_keys(world) == {b"kept"}
+    assert "/last-" in shell.run_commands(["etcd-resize snapshot --list"])
+
+    put_key(world, b"k/after the restore")
+    survivor = world.get_machine(1).instance
+    stop_members(world, [2])
+
+    with world.inject_fault("no-capacity", "us-east-1b"):
+        printed = shell.run_verbatim([f"! {run_until_refused('repair')}"], answers=f"{world.stack}\n")
+    assert f"{world.stack} works again, but {world.stack}-2 cannot be replaced" in printed, printed
+    assert read_test_keys(world) == {b"kept", b"k/after the restore"}
+    assert world.get_machine(1).instance == survivor
 
 
 @pytest.mark.long

@@ -16,6 +16,8 @@ from playground.machines.machines import is_paused
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
+from tests.support.stacks.instances import stop_members
+from tests.support.stacks.refusals import find_offered_command
 
 pytestmark = pytest.mark.stack
 
@@ -102,7 +104,8 @@ def test_repair_refuses_to_abandon_a_majority_unless_each_member_is_named(
     with world.inject_fault("zone-outage", "us-east-1b fail\nus-east-1c fail"):
         wait_until_unreachable(world, 3)
         refusal = shell.run_commands(["! etcd-resize repair --yes --abandon story-2"])
-    assert re.search("two clusters.*--abandon story-2,story-3", refusal), refusal
+    assert "two clusters" in refusal, refusal
+    assert find_offered_command(refusal) == "etcd-resize --stack story repair --abandon story-2,story-3"
     world.wait_for_healthy_voters(3)
     assert world.fingerprint_machines() == before
 
@@ -135,16 +138,21 @@ def test_repair_abandons_a_majority_on_request_and_the_stack_stops_it_later(
 
 
 @pytest.mark.long
-def test_repair_continues_from_the_survivor_if_the_others_cannot_start(
-    playground: Playground, world: World, tmp_path: Path
+def test_repair_continues_from_the_survivor_once_the_members_that_cannot_start_are_given_up(
+    world: World, tmp_path: Path
 ) -> None:
-    shell, ec2 = DocShell(world, tmp_path).use_policy("on-call"), playground.client("ec2")
-    instances = [world.get_machine(number).instance for number in (2, 3)]
-    playground.unprotect_instances(*instances)
-    ec2.stop_instances(InstanceIds=instances)
+    shell = DocShell(world, tmp_path).use_policy("on-call")
+    stop_members(world, [2, 3])
     wait_until(lambda: len(world.endpoints) == 1, "the machines are off")
+    before = world.fingerprint_machines()
+
     with world.inject_fault("no-capacity", "us-east-1b\nus-east-1c"):
-        output = shell.run_commands(["! etcd-resize repair --yes"])
+        command = find_offered_command(shell.run_commands(["! etcd-resize repair --yes"]))
+        assert command == "etcd-resize --stack story repair --give-up story-2,story-3"
+        assert world.fingerprint_machines() == before
+
+        output = shell.run_verbatim([f"! {command}"], answers="story\n")
+        assert "Restarting" not in output, output
         assert "story works again, but story-2, story-3 cannot be replaced" in output, output
         output, command = run_failing_status(shell)
         assert command == "etcd-resize --stack story replace story-2 story-3 --zone us-east-1a", output
@@ -248,7 +256,10 @@ def test_repair_goes_on_if_the_stop_of_a_minority_hangs(
 
     with world.inject_fault("zone-outage", "us-east-1c"):
         wait_until_unreachable(world, 3)
-        output = shell.run_commands(["! etcd-resize repair --yes"])
+        command = find_offered_command(shell.run_commands(["! etcd-resize repair --yes"]))
+        assert command == "etcd-resize --stack hangs repair --give-up hangs-3"
+
+        output = shell.run_verbatim([f"! {command}"], answers="hangs\n")
         assert f"EC2 cannot stop hangs-3 ({hanging}) in us-east-1c: timeout" in output, output
         assert "too few for the quorum of the old cluster" in output, output
         assert read_state() == "stopping"

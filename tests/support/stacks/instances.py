@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from etcd_resize_cli.cloud.ec2 import instance_power
+from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines.machines import Machine
 from tests.playground.stack_client import StackClient
@@ -30,6 +31,21 @@ def terminate_members(world: World, numbers: Iterable[int]) -> None:
     )
     instance_power.disable_instance_protection(ec2, instances)
     ec2.terminate_instances(InstanceIds=instances)
+
+
+def stop_members(world: World, numbers: Iterable[int]) -> None:
+    """Stop the instances of these members, even if they are protected, and wait until EC2 reports them as stopped."""
+    ec2 = world.playground.client("ec2")
+    instances = [world.get_machine(number).instance for number in numbers]
+    world.playground.unprotect_instances(*instances)
+    ec2.stop_instances(InstanceIds=instances)
+
+    def are_all_stopped() -> bool:
+        reservations = ec2.describe_instances(InstanceIds=instances)["Reservations"]
+        states = {instance["State"]["Name"] for entry in reservations for instance in entry["Instances"]}
+        return states == {"stopped"}
+
+    wait_until(are_all_stopped, "the instances are stopped")
 
 
 def list_members_that_used_staged_data(world: World) -> list[str]:
