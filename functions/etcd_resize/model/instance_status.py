@@ -51,6 +51,11 @@ class UploadResult:
     md5: str = ""
     """The MD5 of the snapshot in hexadecimal, or an empty string if the agent has not reported it."""
 
+    @property
+    def is_too_large(self) -> bool:
+        """Return whether the database has not fitted into the parts of the upload. All agents report that alike."""
+        return self.problem == "the database is too large"
+
 
 STAGING_RUNNING, STAGING_READY, STAGING_FAILED = "running", "ready", "failed"
 

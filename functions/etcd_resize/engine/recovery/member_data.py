@@ -94,6 +94,8 @@ class MemberDataClient:
         if upload.parts:
             return UploadedDatabase([uri for uri, _ in parts[: upload.parts]], upload.md5)
         text = f"{member.identity.name} cannot upload its data: {upload.problem}"
+        if upload.is_too_large:
+            raise Refused(text, TIME_LIMIT_REMEDY)
         if not upload.revision or indicates_host_problem(upload.problem):
             raise UnusableSource(text, "check the volume of its instance")
         # The instance reports only an HTTP status, but S3 tells the function why it rejects a write.
