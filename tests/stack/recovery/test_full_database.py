@@ -99,7 +99,12 @@ def test_restore_over_a_full_database_can_be_undone(
 @pytest.mark.parametrize(
     ("lost", "key_count", "has_alarm"),
     [((1, 2, 3), 1, False), ((1, 2, 3), MAX_LARGE_WRITES, True), ((1, 3), 1, False), ((1, 3), 1, True)],
-    ids=["snapshot of history", "snapshot of keys with alarm", "survivor without alarm", "survivor with alarm"],
+    ids=[
+        "snapshot of history",
+        "snapshot of keys with alarm",
+        "survivor without alarm",
+        "survivor with alarm",
+    ],
 )
 def test_repair_keeps_the_data_of_a_full_database(
     playground: Playground,
