@@ -14,6 +14,7 @@ from etcd_resize.etcd.snapshot_file import read_snapshot_metadata
 from etcd_resize.instance.agent import build_join_command
 from playground.machines import machines
 from tests.support.processes import recovery_member
+from tests.support.processes.etcd import ETCD_VERSION_PARAMS, require_etcd
 from tests.support.processes.recovery_member import RecoveryMember
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
@@ -61,10 +62,12 @@ def test_stop_waits_for_a_crashed_etcd_that_needs_minutes_to_load(
         assert member.read_status().replay == "finished"
 
 
+@pytest.mark.parametrize("version", ["3.4.23", *ETCD_VERSION_PARAMS])
 def test_revision_counts_a_deletion_that_a_compaction_has_removed(
-    each_etcd: Path, addresses: list[str], tmp_path: Path
+    version: str, addresses: list[str], tmp_path: Path
 ) -> None:
-    with run_single_member(each_etcd, tmp_path, addresses[1]) as member:
+    etcd = require_etcd(version)
+    with run_single_member(etcd, tmp_path, addresses[1]) as member:
         member.put("kept")
         revision = member.put("deleted") + 1
         with create_client(member.identity.client_url, None, timeout=5) as client:
@@ -72,7 +75,7 @@ def test_revision_counts_a_deletion_that_a_compaction_has_removed(
             client.compact(revision, physical=True)
 
         path = tmp_path / "snapshot.db"
-        etcdctl = [each_etcd.with_name("etcdctl"), f"--endpoints={member.identity.client_url}"]
+        etcdctl = [etcd.with_name("etcdctl"), f"--endpoints={member.identity.client_url}"]
         subprocess.run([*etcdctl, "snapshot", "save", path], check=True, capture_output=True)
         data = path.read_bytes()
         metadata = read_snapshot_metadata(lambda offset, length: data[offset : offset + length], len(data))
