@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.errors import Refused
+from etcd_resize.etcd.client import EtcdClient
 from playground.client.advice import follow_advice
 from playground.client.local import Playground
 from playground.load.world import World
@@ -21,6 +22,25 @@ pytestmark = pytest.mark.stack
 
 MAX_ADVISED_COMMANDS = 4
 MAX_LARGE_WRITES = 2 * QUOTA_BYTES // len(LARGE_VALUE)
+WRITE_OVERHEAD_BYTES = 512
+
+
+def exceed_quota(gateway: EtcdClient) -> None:
+    """Make the nearly full database of each member larger than the quota.
+
+    A member rejects a write that is larger than its own remaining room, and the sizes of the files differ.
+    """
+    for _ in range(MAX_LARGE_WRITES):
+        member = min(gateway.observe_cluster().voters, key=lambda voter: voter.health.db_size)
+        room = QUOTA_BYTES - member.health.db_size
+        if room < 0:
+            return
+
+        gateway.disarm()
+        with suppress(Refused):
+            value = LARGE_VALUE[: max(room - WRITE_OVERHEAD_BYTES, 1)]
+            gateway.measure_write_latency(member, "/full/rest", value)
+    pytest.fail("the database stays below its quota")
 
 
 def create_full_cluster(world: World, desk: DocShell, *, key_count: int, has_alarm: bool) -> str:
@@ -35,12 +55,7 @@ def create_full_cluster(world: World, desk: DocShell, *, key_count: int, has_ala
         with suppress(Refused):
             for number in range(MAX_LARGE_WRITES):
                 gateway.measure_write_latency(member, f"/full/{number % key_count}", LARGE_VALUE)
-        # etcd already rejects the write that would cross the quota, so a larger file needs smaller writes.
-        while min(voter.health.db_size for voter in gateway.observe_cluster().voters) < QUOTA_BYTES:
-            gateway.disarm()
-            with suppress(Refused):
-                for _ in range(20):
-                    gateway.measure_write_latency(member, "/full/rest", LARGE_VALUE[:50_000])
+        exceed_quota(gateway)
 
         with pytest.raises(Refused, match="database space exceeded"):
             gateway.measure_write_latency(member, "/full/rest", LARGE_VALUE)
