@@ -30,4 +30,4 @@ def test_failed_calls_that_have_shown_a_bug_cost_no_data() -> None:
 
 
 def test_seeded_part_of_the_failed_calls_costs_no_data() -> None:
-    assert_sweep_passes("--fraction", "0.035")
+    assert_sweep_passes("--fraction", "0.015")

@@ -179,7 +179,10 @@ class SimulatedCluster:
 
     def _apply_parameters(self, changes: Mapping[str, str]) -> str:
         size = int(self.stack.parameters["ClusterSize"])
-        settings = {name: value for name, value in changes.items() if name != "ClusterSize"}
+        # The simulated instances have no subnets, so a move to another zone is an ordinary replacement.
+        settings = {
+            name: value for name, value in changes.items() if name not in {"ClusterSize", "SubnetIds"}
+        }
         if replacement := changes.get("AutomaticReplacement"):
             numbers = AutomaticReplacement.parse(replacement).members or range(1, size + 1)
             settings |= {f"Replace{number}": "new" for number in numbers}

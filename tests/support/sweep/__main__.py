@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import argparse
 import logging
+import multiprocessing
 import os
 import re
 import sys
@@ -15,7 +16,6 @@ from collections.abc import Sequence
 
 from tests.support.sweep.exemptions import find_exemption
 from tests.support.sweep.faults import Duration, ErrorKind
-from tests.support.sweep.operations import SweptWorld
 from tests.support.sweep.regressions import REGRESSIONS
 from tests.support.sweep.runner import Selection, sweep_world
 from tests.support.sweep.worlds import WORLDS
@@ -27,7 +27,7 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.support.sweep",
-        description="Fail each call to AWS in turn on the fakes. The exit status is 1 if a case fails, or none runs.",
+        description="Fail each outside call in turn on the fakes. The exit status is 1 if a case fails, or none runs.",
         epilog=f"The worlds are {', '.join(world.name for world in WORLDS)}.",
     )
     parser.add_argument("--world", default="", metavar="REGEX", help="run only the worlds that match")
@@ -43,6 +43,7 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--durations", type=Duration, choices=[*Duration], nargs="+", default=[*Duration])
     parser.add_argument("--fraction", type=float, default=1.0, help="fail only this part of the calls")
     parser.add_argument("--seed", type=int, default=0, help="choose other errors, and another part")
+    parser.add_argument("--jobs", type=int, default=1, help="sweep this many worlds at the same time")
     parser.add_argument("--regressions", action="store_true", help="run only the cases that have shown a bug")
     parser.add_argument("--list", action="store_true", help="print the run without an error, and its calls")
     parser.add_argument("--verbose", action="store_true", help="print the output of each failed case")
@@ -51,54 +52,58 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Sweep the selected worlds, print the failures and the figures, and return the exit status."""
-    options, totals = parse_arguments(arguments), Counter[str]()
-    for world, selection in select_cases(options):
-        started_at = measure_cpu_seconds()
-        totals.update(figures := run_world(world, selection, options), worlds=1)
-        print(f"{world.name}: {format_figures(figures, started_at)}", flush=True)
-        if options.regressions and not figures["runs"]:
-            totals["failed"] += 1
-            print(f"Failed in {world.name}: no call matches {selection.call_pattern} any more")
-    print(f"In all: {format_figures(totals, 0)}")
+    options = parse_arguments(arguments)
+    totals = Counter[str]()
+    tasks = [(name, selection, options) for name, selection in select_cases(options)]
+    # Unlike a pool of threads, these workers have no locks that the forked cases could inherit.
+    with multiprocessing.get_context("fork").Pool(options.jobs) as pool:
+        for lines, figures in pool.imap_unordered(run_world, tasks):
+            print(*lines, sep="\n", flush=True)
+            totals.update(figures, worlds=1)
+
+    print(f"In all: {format_figures(totals)}")
     return 1 if totals["failed"] or not (totals["runs"] or options.list) else 0
 
 
-def select_cases(options: argparse.Namespace) -> list[tuple[SweptWorld, Selection]]:
-    """Return the worlds that the options select, each with its cases."""
+def select_cases(options: argparse.Namespace) -> list[tuple[str, Selection]]:
+    """Return the names of the worlds that the options select, each with its cases."""
     if options.regressions:
-        worlds = {world.name: world for world in WORLDS}
-        return [(worlds[name], selection) for name, selection in REGRESSIONS]
-    fraction = 0 if options.list else options.fraction
-    selection = Selection(options.call, options.errors, options.durations, fraction, options.seed)
-    return [(world, selection) for world in WORLDS if re.search(options.world, world.name)]
+        cases = list(REGRESSIONS)
+    else:
+        fraction = 0 if options.list else options.fraction
+        selection = Selection(options.call, options.errors, options.durations, fraction, options.seed)
+        cases = [(world.name, selection) for world in WORLDS]
+    return [(name, selection) for name, selection in cases if re.search(options.world, name)]
 
 
-def run_world(world: SweptWorld, selection: Selection, options: argparse.Namespace) -> Counter[str]:
-    """Sweep one world, print its failures, and return its figures."""
-    result = sweep_world(world, selection)
+def run_world(task: tuple[str, Selection, argparse.Namespace]) -> tuple[list[str], Counter[str]]:
+    """Sweep one world, and return the lines to print and its figures."""
+    name, selection, options = task
+    started_at = measure_cpu_seconds()
+    result = sweep_world(next(world for world in WORLDS if world.name == name), selection)
+
+    lines = []
     if options.list:
-        print(
-            result.transcript,
-            *(call for call in result.calls if re.search(options.call, str(call))),
-            sep="\n",
-        )
+        lines.append(result.transcript)
+        lines += [str(call) for call in result.calls if re.search(options.call, str(call))]
+
     figures = Counter(
         calls=len(result.calls), cases=result.case_count, runs=len(result.runs), exempt=0, failed=0
     )
-    for case in result.runs:
-        violations = [
-            text for text in case.violations if not find_exemption(world.name, str(case.fault), text)
-        ]
-        if violations:
+    runs = [("without an error", result.violations, result.transcript)]
+    runs += [(str(run.fault), run.violations, run.transcript) for run in result.runs]
+    if options.regressions and selection.fraction and not result.runs:
+        runs.append((selection.call_pattern, ("no call matches any more",), ""))
+    for fault, violations, transcript in runs:
+        if failures := [text for text in violations if not find_exemption(name, fault, text)]:
             figures["failed"] += 1
-            print(f"Failed in {world.name}: {'; '.join(violations)}")
-            details = (
-                f"{case.fault}\n{case.transcript}" if options.verbose else str(case.fault)[:SHORT_LINE_WIDTH]
-            )
-            print(textwrap.indent(details, "    "))
-        elif case.violations:
+            details = f"{fault}\n{transcript}" if options.verbose else fault[:SHORT_LINE_WIDTH]
+            lines += [f"Failed in {name}: {'; '.join(failures)}", textwrap.indent(details, "    ")]
+        elif violations:
             figures["exempt"] += 1
-    return figures
+
+    figures["s of CPU"] = round(measure_cpu_seconds() - started_at)
+    return [*lines, f"{name}: {format_figures(figures)}"], figures
 
 
 def measure_cpu_seconds() -> float:
@@ -106,10 +111,9 @@ def measure_cpu_seconds() -> float:
     return sum(os.times()[:4])
 
 
-def format_figures(figures: Counter[str], started_at: float) -> str:
-    """Format the figures, and the processor time since ``started_at``."""
-    counts = ", ".join(f"{count:,} {name}" for name, count in figures.items())
-    return f"{counts}, {measure_cpu_seconds() - started_at:.0f} s of CPU."
+def format_figures(figures: Counter[str]) -> str:
+    """Format the figures of a world, or of the whole sweep."""
+    return ", ".join(f"{count:,} {name}" for name, count in figures.items()) + "."
 
 
 if __name__ == "__main__":

@@ -11,13 +11,15 @@ from dataclasses import dataclass
 from etcd_resize.model.membership import DesiredMember, Identity, Member
 from tests.support.account.fake_account import FakeAccount
 
+PROMPT_PREFIX = "late-answer."
+"""The operation of a question begins with this, and ends with the name of a change of the world."""
 _TARGET_PATTERN = re.compile(r"(?<=Z-)r\d+|\betcd-\d\b|\bi-[0-9a-f]{8,}|\b[a-z-]+\.json")
 """Matches the revision in a snapshot's name, a member, an instance, or a stored record."""
 
 
 @dataclass(frozen=True)
 class OutsideCall:
-    """A call that a function or the command makes to AWS."""
+    """A call that a function or the command makes to AWS or to an instance, or a question to the user."""
 
     operation: str
     target: str
@@ -32,11 +34,14 @@ class OutsideCall:
         return f"{self.operation}({self.target}){self.phase and ' while ' + self.phase} in {callers}"
 
 
-def find_call_site() -> tuple[tuple[str, int], ...]:
-    """Return the call stack of the running Lambda function or command. Any of its frames may handle an error."""
+def find_call_site(*, includes_invoker: bool) -> tuple[tuple[str, int], ...]:
+    """Return the call stack of the running Lambda function or command. Any of its frames may handle an error.
+
+    With ``includes_invoker``, the stack of a function continues with that of the command which has invoked it.
+    """
     site = []
     for frame, line in traceback.walk_stack(inspect.currentframe()):
-        if frame.f_code is FakeAccount._respond.__code__:
+        if frame.f_code is FakeAccount._respond.__code__ and not includes_invoker:
             break
         # Only some versions of Python give a comprehension a frame of its own.
         if frame.f_globals["__name__"].startswith("etcd_resize") and frame.f_code.co_name.isidentifier():

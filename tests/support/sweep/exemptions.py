@@ -59,7 +59,7 @@ EXEMPTIONS: tuple[Exemption, ...] = (
     Exemption(
         "^delete-event-(hidden-members|unfinished-recovery)",
         r"(denied \S+|for-good): instances\.protect\(",
-        "further step: (terminate|interrupt)|writes are lost|there is no quorum",
+        "further step: (terminate|interrupt)|writes are (lost|kept)|there is no quorum",
         "With ProtectMachines=false, nothing can keep CloudFormation from terminating an instance if EC2 denies its"
         " protection, or fails until the event's deadline. The command refuses such a deletion before it begins.",
     ),

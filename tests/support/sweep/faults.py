@@ -63,12 +63,13 @@ class Fault:
     """A failure that begins at one call, and then strikes the same operation on the same target from any site."""
 
     call: OutsideCall
-    kind: ErrorKind
+    kind: ErrorKind | None
+    """The error of a call to AWS. The operation of any other call names its mishap, or the change of the world."""
     duration: Duration
     attempt_times: list[float] = field(default_factory=list)
 
     def __str__(self) -> str:
-        return f"{self.kind} {self.duration}: {self.call}"
+        return f"{self.kind} {self.duration}: {self.call}" if self.kind else f"{self.duration}: {self.call}"
 
     def record_attempt(self, now: float) -> bool:
         """Record an attempt of the call, and return whether it fails."""
@@ -78,7 +79,8 @@ class Fault:
     @property
     def is_brief_outage(self) -> bool:
         """Return whether further attempts for a minute would have got past this fault."""
-        return self.kind != ErrorKind.DENIED and self.list_equivalent_durations() != [Duration.FOR_GOOD]
+        is_outage = self.kind not in {None, ErrorKind.DENIED}
+        return is_outage and self.list_equivalent_durations() != [Duration.FOR_GOOD]
 
     def list_equivalent_durations(self) -> list[Duration]:
         """Return the durations that would have failed exactly the same attempts, and so give the same run."""

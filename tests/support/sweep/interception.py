@@ -28,9 +28,10 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import REGION, Document
+from tests.support.fakes.recovery.mishaps import Mishap
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
 from tests.support.fakes.services.s3 import BUCKET_NAME, FakeS3
 from tests.support.fakes.stacks import stack as fake_stack
-from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.sweep.calls import find_target
 from tests.support.sweep.faults import ErrorKind, Fault
 
@@ -97,8 +98,10 @@ def _find_aws_services() -> dict[str, Any]:
 class Interceptor:
     """The switch between the product and the fakes of one stack."""
 
-    def __init__(self, world: FakeStack, account: FakeAccount) -> None:
+    def __init__(self, world: SimulatedStack, account: FakeAccount) -> None:
         self._world, self._account = world, account
+        databases = [*world.files.values(), *(host.database for host in world.hosts.values())]
+        self._newest_revision = max(database.revision for database in databases)
         self.fault: Fault | None = None
         self.before_call: Callable[[str, str], None] | None = None
         """A hook that gets the operation and the target of each call, and may set ``fault``."""
@@ -112,6 +115,7 @@ class Interceptor:
         create_fakes, respond = self._world.create_services, self._account._respond
         with (
             patch.object(self._world, "create_services", lambda: self._wrap_services(create_fakes())),
+            patch.object(self._world.mishaps, "strikes", partial(self._strikes, self._world.mishaps.strikes)),
             patch.object(fake_stack, "EtcdProxy", self._create_proxy),
             patch.object(self._account, "_respond", partial(self._respond_to_command, respond)),
         ):
@@ -191,16 +195,38 @@ class Interceptor:
         self, operation: str, arguments: object, call_fake: Callable[[], object]
     ) -> ErrorKind | None:
         """Return how this call fails, if it does. An unanswered call takes effect, and lasts until its timeout."""
-        if self.before_call:
-            self.before_call(operation, find_target(arguments))
-        fault, clock = self.fault, self._world.clock
-        is_affected = (
-            fault and fault.call.operation == operation and fault.call.target == find_target(arguments)
-        )
-        if not (fault and is_affected and fault.record_attempt(clock.now)):
+        if not (fault := self.record_call(operation, arguments)):
             return None
         if fault.kind == ErrorKind.UNANSWERED:
             with suppress(EtcdResizeError, ClientError):
                 call_fake()
-            clock.sleep(aws.CLIENT_CONFIG.read_timeout)
+            self._world.clock.sleep(aws.CLIENT_CONFIG.read_timeout)
         return fault.kind
+
+    def _strikes(self, is_planned: Callable[[Mishap, str], bool], mishap: Mishap, instance: str) -> bool:
+        """Return whether the fault, or the world's own plan, lets a request to an instance or its start fail."""
+        host = self._world.hosts.get(instance)
+        if host and self.record_call(mishap, host.name):
+            self.failed_requests.append(mishap)
+            return True
+        return is_planned(mishap, instance)
+
+    def record_call(self, operation: str, arguments: object) -> Fault | None:
+        """Record an attempt of a call, and return the fault if that strikes it."""
+        if self.before_call:
+            self.before_call(operation, self._find_target(arguments))
+
+        fault = self.fault
+        if (
+            not fault
+            or fault.call.operation != operation
+            or fault.call.target != self._find_target(arguments)
+        ):
+            return None
+        return fault if fault.record_attempt(self._world.clock.now) else None
+
+    def _find_target(self, arguments: object) -> str:
+        """Return the target of a call. The snapshots of a quorum count as one, because clients keep writing."""
+        target = find_target(arguments)
+        is_new_snapshot = re.fullmatch(r"r\d+", target) and int(target[1:]) > self._newest_revision
+        return "new" if is_new_snapshot else target

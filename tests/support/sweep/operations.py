@@ -9,7 +9,11 @@ from dataclasses import dataclass
 
 from tests.support.account.advice import MAX_ADVISED_COMMANDS, find_advice
 from tests.support.account.terminal import Terminal
+from tests.support.fakes.recovery.write_ledger import WriteLedger
+from tests.support.sweep.calls import PROMPT_PREFIX
+from tests.support.sweep.fingerprints import describe_state
 from tests.support.sweep.interception import Interceptor
+from tests.support.sweep.late_answers import WORLD_CHANGES, WorldChange
 from tests.support.sweep.outcomes import Outcome
 from tests.support.sweep.stack import SweptCluster, SweptStack
 
@@ -31,16 +35,17 @@ class Operation:
         world.begin_recording()
         self.world, self.command, self.cluster = world, f"etcd-resize {arguments}", self.cluster_type(world)
         self.interceptor = Interceptor(world, self.cluster.account)
+        self.ledger = WriteLedger(world)
+        self._earlier_writes = frozenset[float]().union(
+            *(copy.writes for copy in self.ledger.list_copies().values())
+        )
         self.transcript: list[str] = []
+        self.violations: list[str] = []
+        """The broken promises so far, which need no comparison with another run."""
+        self.world_change: WorldChange | None = None
+        """What has happened while the user was asked."""
+        self._is_answer_outdated = False
         self.is_finished = False
-        self.updates: list[tuple[frozenset[str], Outcome]] = []
-        """The changed parameters of each stack update, with the state in which it has begun."""
-        self.before_update: Callable[[], None] = lambda: None
-        world.before_update = self._record_update
-
-    def _record_update(self, parameters: frozenset[str]) -> None:
-        self.updates.append((parameters, self.observe_outcome()))
-        self.before_update()
 
     @contextmanager
     def replace_edges(self) -> Iterator[None]:
@@ -50,13 +55,52 @@ class Operation:
 
     def run_command(self, line: str) -> Terminal:
         """Run a command line, confirm its questions, and add its output to the transcript."""
-        terminal = self.cluster.account.run(line)
-        self.transcript.append(f"$ {line}\n{terminal.output}")
+        terminal = Terminal(self._answer_question)
+        try:
+            with self.ledger.watch_command(line, terminal):
+                self.cluster.account.run(line, terminal)
+        finally:
+            self.transcript.append(f"$ {line}\n{terminal.output}")
+
+        if self._is_answer_outdated and "interrupt the quorum" in self.world.disruptions:
+            self.violations.append("an outdated confirmation stops the cluster")
+        self._is_answer_outdated = False
+        self.check_writes()
         return terminal
+
+    def _answer_question(self, _output: str) -> str:
+        """Confirm a question, after the fault has changed the world. Decline if an earlier answer is outdated."""
+        if self._is_answer_outdated:
+            return "no"
+
+        for change in WORLD_CHANGES:
+            if self.interceptor.record_call(f"{PROMPT_PREFIX}{change.name}", ()):
+                self._change_world(change)
+        return "etcd"
+
+    def _change_world(self, change: WorldChange) -> None:
+        self.transcript.append(f"While the next command waits for an answer: {change.name}")
+        self.world_change = change
+        is_answer_outdated = bool(change.apply(self))
+        self.world.synchronize()
+
+        self.ledger.withdraw_consent_for_returned_members()
+        self._is_answer_outdated = is_answer_outdated
+        if is_answer_outdated:
+            self.world.begin_recording()
+
+    def check_writes(self) -> None:
+        """Record a violation if an acknowledged write is neither served nor saved."""
+        if self.ledger.find_lost_writes():
+            self.violations.append("acknowledged writes are lost")
+
+    def choose_command_line(self) -> str:
+        """Return the line for the next attempt. Only the first one asks its questions."""
+        return self.command if self.transcript else self.command.removesuffix(" --yes")
 
     def attempt(self) -> None:
         """Run the operation once."""
-        self.is_finished = self.run_command(self.command).exit_status == 0
+        self.is_finished = self.run_command(self.choose_command_line()).exit_status == 0
 
     def finish(self) -> None:
         """Follow the advice and repeat the operation, until that succeeds or the user's patience ends."""
@@ -67,6 +111,12 @@ class Operation:
             self.follow_advice()
             if not self.is_finished:
                 self.attempt()
+
+    def finish_recovery(self) -> None:
+        """Repair the cluster if a recovery has begun, because only its end shows what is terminated."""
+        if self.world.state.recovery.unfinished and not self.ledger.is_deleting():
+            self.world.clock.sleep(PAUSE_SECONDS)
+            self.run_command("etcd-resize repair --yes")
 
     def read_advice(self) -> str:
         """Return the command that the last output advises, or an empty string."""
@@ -83,19 +133,16 @@ class Operation:
 
     def compute_fingerprint(self) -> int:
         """Hash the advice, and the state of the fakes apart from the time."""
-        world, stack = self.world, self.cluster.stack
-        bucket = (world.bucket.s3.objects, world.bucket.snapshots, [*world.bucket.restorations])
-        members = (world.hosts, world.instances, world.etcd.members, world.zone.records)
-        cloudformation = (stack.status, stack.parameters, [*stack.resources], world.stacks.updates)
-        return hash((self.read_advice(), self.observe_outcome(), repr((bucket, members, cloudformation))))
+        advice = self.read_advice() if self.transcript else ""
+        return hash((advice, self.observe_outcome(), describe_state(self.cluster, self.ledger)))
 
     def observe_outcome(self) -> Outcome:
         """Return what has become of the data and of the members."""
         world, database = self.world, self.world.read_database()
         return Outcome(
             self.is_finished,
-            database.writes if database else None,
-            world.collect_kept_writes(),
+            database.writes & self._earlier_writes if database else None,
+            world.collect_kept_writes() & self._earlier_writes,
             frozenset(world.disruptions),
         )
 
@@ -110,5 +157,7 @@ class SweptWorld:
     """Whether the operation refuses or waits even without an error. Nothing is then left to finish."""
     includes_update: bool = False
     """Whether calls also fail once a stack update has begun. Most recoveries end with a replacement, so few need it."""
+    fails_aws_calls: bool = True
+    """Whether calls to AWS fail, too. They need not if other worlds make the same calls with as much at stake."""
     covered_caller: str = ""
     """A function of the product whose calls another world fails in the same situation."""

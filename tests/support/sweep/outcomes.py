@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Outcome:
-    """What an operation and the advice after it have left behind."""
+    """What an operation and the advice after it have left behind. Writes during the operation are left out."""
 
     is_finished: bool
     served_data: frozenset[object] | None
@@ -19,13 +19,17 @@ class Outcome:
     """The steps that have stopped, removed or terminated a member, or interrupted the quorum."""
 
 
-def find_violations(outcome: Outcome, expected: Outcome) -> Iterator[str]:
-    """Yield each way in which an outcome is worse than the expected one."""
+def compare_results(outcome: Outcome, expected: Outcome) -> Iterator[str]:
+    """Yield each way in which the data or the result of an operation is worse than expected."""
     if expected.kept_data - outcome.kept_data:
-        yield "writes are lost"
+        yield "fewer writes are kept"
     if outcome.served_data != expected.served_data:
         yield "there is no quorum" if outcome.served_data is None else "other data is served"
     if outcome.is_finished != expected.is_finished:
         yield "a refusal is skipped" if outcome.is_finished else "the advice does not finish it"
+
+
+def compare_disruptions(outcome: Outcome, expected: Outcome) -> Iterator[str]:
+    """Yield each disruption that the run without an error does not have."""
     for step in sorted(outcome.disruptions - expected.disruptions):
         yield f"further step: {step}"

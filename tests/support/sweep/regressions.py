@@ -10,7 +10,28 @@ def _throttle(call_pattern: str, duration: Duration) -> Selection:
     return Selection(call_pattern, [ErrorKind.THROTTLED], [duration])
 
 
+def _strike_once(call_pattern: str) -> Selection:
+    return Selection(call_pattern, durations=[Duration.ONCE])
+
+
+WITHOUT_ERROR = Selection(fraction=0)
+
 REGRESSIONS = (
+    # A late answer made a repair destroy a cluster that worked again.
+    ("repair-given-up-cluster", _strike_once(r"^late-answer\.(same-command|cured-members)")),
+    # A late answer made a restore break its promise to keep each write.
+    ("restore-healthy", _strike_once(r"^late-answer\.(full-disks|hidden-members)")),
+    # One missed request discarded the newest data.
+    ("repair-two-survivors", _strike_once(r"^silent-agent\(etcd-4\)(?! while joining)(?!.*health)")),
+    # One failed start discarded the newest survivor.
+    ("repair-stopped-survivor", _strike_once(r"^(no-capacity|futile-start)")),
+    # A restore and a deletion terminated intact data without a last snapshot.
+    ("restore-stopped-instances", WITHOUT_ERROR),
+    ("restore-hidden-members", WITHOUT_ERROR),
+    ("delete-event-rebooted-survivor", WITHOUT_ERROR),
+    # A repair did not start the first member of an unfinished recovery.
+    ("repair-stopped-first-member", WITHOUT_ERROR),
+    ("repair-bootstrapping-stopped-first-member", WITHOUT_ERROR),
     # A repair terminated the survivor with the newest data.
     ("repair-two-survivors", _throttle(r"verify_member_instance\(etcd-4\) in", Duration.ONCE)),
     ("repair-two-survivors", _throttle(r"SEND\(etcd-4\) in", Duration.MINUTE)),

@@ -7,7 +7,8 @@ disk belongs to, and instances that are stopped, silent or full.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -206,6 +207,16 @@ class SimulatedStack(FakeStack):
         self.after_write(written_at)
         return written_at
 
+    @contextmanager
+    def pause_clients(self) -> Iterator[None]:
+        """Keep the busy clients from writing while the block runs."""
+        had_busy_clients = self.has_busy_clients
+        self.has_busy_clients = False
+        try:
+            yield
+        finally:
+            self.has_busy_clients = had_busy_clients
+
     def _let_clients_write(self) -> None:
         if self.has_busy_clients and self.etcd.has_quorum and not self.etcd.alarms:
             self._write_now()
@@ -219,7 +230,8 @@ class SimulatedStack(FakeStack):
         """Store a snapshot and return its URI, or an empty string if there is no quorum."""
         if (database := self.read_database()) is None:
             return ""
-        uri = take_fake_snapshot(self, database.revision)
+        with self.pause_clients():
+            uri = take_fake_snapshot(self, database.revision)
         self.files[uri.rpartition("/")[2]] = replace(database, is_damaged=is_damaged)
         return uri
 

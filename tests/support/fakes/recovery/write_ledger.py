@@ -30,6 +30,8 @@ class WriteLedger:
         self.is_stack_deleted = False
         self._given_up: set[str] = set()
         """The IDs of the instances and the names of the snapshots that the user has given up."""
+        self._running_consents: list[set[str]] = []
+        """What each running command has given up. A colleague's command can run during a question."""
         self._out_of_service: set[str] = set()
         """The given-up instances that were not seen to serve at that time."""
         self._set_aside: set[str] = set()
@@ -70,13 +72,15 @@ class WriteLedger:
             self._given_up |= given_up
         self._out_of_service |= given_up & (self._world.hosts.keys() - self._list_visibly_serving_instances())
 
+        self._running_consents.append(given_up)
         try:
             yield
         finally:
+            self._running_consents.remove(given_up)
             if EARLY_SNAPSHOT_PATTERN.search(terminal.output):
                 self._waived |= self._late_writes
             if not (self._world.state.recovery.unfinished or self.is_deleting()):
-                self._withdraw_consent(self._given_up.copy())
+                self._withdraw_consent(self._given_up.difference(*self._running_consents))
 
     def withdraw_consent_for_returned_members(self) -> None:
         """Owe the writes of the given-up members that serve again, because the user has not given up a working one."""

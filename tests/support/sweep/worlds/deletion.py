@@ -55,7 +55,7 @@ class Deletion(Operation):
         self.cluster.account.responses["create_multipart_upload"] = build_error("KMS.DisabledException")
 
     def attempt(self) -> None:
-        self.run_command(self.command)
+        self.run_command(self.choose_command_line())
         self.is_finished = self.cluster.stack.status == "DELETE_COMPLETE"
 
     def read_advice(self) -> str:
@@ -175,19 +175,27 @@ def _prepare_command_after_refusal(arrange: Callable[[], SweptStack]) -> Deletio
     return operation
 
 
+def _prepare_deletion_without_snapshot() -> Deletion:
+    operation = Deletion(situations.stop_newest_survivor())
+    operation.command = "etcd-resize delete --without-snapshot --yes"
+    return operation
+
+
 WORLDS = (
     *_define_worlds("healthy", partial(situations.create_healthy_stack, ProtectMachines="false")),
     *_define_worlds("two-survivors", situations.leave_two_survivors),
+    *_define_worlds("rebooted-survivor", situations.reboot_survivor),
     *_define_worlds("stale-survivor", situations.leave_stale_survivor),
     *_define_worlds("only-snapshots", situations.leave_only_snapshots),
     *_define_worlds("stopped-survivor", situations.stop_newest_survivor, holds_back=True),
     *_define_worlds("hidden-members", _hide_unprotected_members, holds_back=True),
-    *_define_worlds("split-member", _leave_split_member_without_quorum, holds_back=True),
+    *_define_worlds("split-member", _leave_split_member_without_quorum),
     *_define_worlds("rejected-login", _lock_functions_out, holds_back=True),
     *_define_worlds("foreign-voter", _add_foreign_voter, holds_back=True),
     *_define_worlds("joined-cluster", _crash_member_of_joined_cluster, holds_back=True),
     *_define_worlds("disabled-key", situations.disable_snapshot_key, holds_back=True),
     *_define_worlds("unfinished-recovery", _interrupt_recovery_of_unprotected_members, holds_back=True),
+    SweptWorld("delete-without-snapshot", _prepare_deletion_without_snapshot, fails_aws_calls=False),
     SweptWorld(
         "delete-by-update", lambda: _DeletionByUpdate(situations.create_healthy_stack()), holds_back=True
     ),

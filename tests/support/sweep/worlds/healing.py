@@ -9,6 +9,7 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
 from tests.support.fakes.durations import Durations
+from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.recovery.recovery_steps import get_host, get_instance
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.stack import SweptStack
@@ -50,7 +51,8 @@ class _Healing(Operation):
         while world.instances.power_actions:
             action, instance = world.instances.power_actions.pop().split()
             world.disruptions.add(f"{action} {world.hosts[instance].name}")
-            world.set_power(instance, is_powered=True)
+            if not world.mishaps.strikes(Mishap.FUTILE_START, instance):
+                world.set_power(instance, is_powered=True)
         while world.stacks.updates:
             world.disruptions.add("begin a replacement")
             stack.update(stack.parameters | world.stacks.updates.pop())

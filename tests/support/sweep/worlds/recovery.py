@@ -5,20 +5,27 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from etcd_resize.model.records import BOOTSTRAPPING
 from tests.support.fakes.recovery.recovery_steps import get_host
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.stack import SweptStack
 from tests.support.sweep.worlds import situations
 
-
-def _define_repair(name: str, arrange: Callable[[], SweptStack], **options: bool) -> SweptWorld:
-    return SweptWorld(f"repair-{name}", lambda: Operation(arrange(), "repair --yes"), **options)
+_GIVE_UP_ALL = "--give-up etcd-1,etcd-2,etcd-3"
 
 
-def _define_restore(name: str, arrange: Callable[[], SweptStack], **options: bool) -> SweptWorld:
+def _define_repair(
+    name: str, arrange: Callable[[], SweptStack], consent: str = "", **options: bool
+) -> SweptWorld:
+    return SweptWorld(f"repair-{name}", lambda: Operation(arrange(), f"repair {consent} --yes"), **options)
+
+
+def _define_restore(
+    name: str, arrange: Callable[[], SweptStack], consent: str = "", **options: bool
+) -> SweptWorld:
     def prepare() -> Operation:
         world = arrange()
-        return Operation(world, f"restore {world.bucket.snapshots[0]} --yes")
+        return Operation(world, f"restore {world.bucket.snapshots[0]} {consent} --yes")
 
     return SweptWorld(f"restore-{name}", prepare, **options)
 
@@ -57,10 +64,45 @@ WORLDS = (
     _define_repair("failed-zone", situations.lose_zone_of_majority, holds_back=True),
     _define_repair("disabled-key", situations.disable_key_of_newest_snapshot, holds_back=True),
     _define_repair("interrupted", situations.interrupt_recovery),
+    _define_repair("stopped-first-member", situations.stop_first_member_of_recovery, fails_aws_calls=False),
+    _define_repair(
+        "bootstrapping-stopped-first-member", partial(situations.stop_first_member_of_recovery, BOOTSTRAPPING)
+    ),
+    _define_repair(
+        "bootstrapping-stopped-old-members",
+        partial(situations.stop_old_members_during_bootstrap, has_started=True),
+        fails_aws_calls=False,
+    ),
+    _define_repair(
+        "before-bootstrap-stopped-old-members",
+        partial(situations.stop_old_members_during_bootstrap, has_started=False),
+        holds_back=True,
+    ),
+    _define_repair("stopped-majority", situations.stop_majority, fails_aws_calls=False),
+    _define_repair(
+        "given-up-majority",
+        partial(situations.fill_disks, 1, 2),
+        "--give-up etcd-1,etcd-2",
+        fails_aws_calls=False,
+    ),
+    _define_repair(
+        "given-up-cluster", partial(situations.fill_disks, 1, 2, 3), _GIVE_UP_ALL, fails_aws_calls=False
+    ),
+    _define_repair(
+        "abandoned-zone",
+        situations.lose_zone_of_majority,
+        "--abandon etcd-2,etcd-3",
+        holds_back=True,
+        fails_aws_calls=False,
+    ),
     _define_repair("split-member", situations.split_member_off, holds_back=True),
     _define_restore("disabled-key", situations.disable_snapshot_key, holds_back=True),
     _define_restore("healthy", _enable_staging),
     _define_restore("two-survivors", situations.leave_two_survivors),
+    _define_restore("interrupted", situations.interrupt_recovery),
+    _define_restore("stopped-instances", situations.stop_all_instances, holds_back=True),
+    _define_restore("hidden-members", situations.hide_members, holds_back=True),
+    _define_restore("given-up-cluster", situations.hide_members, _GIVE_UP_ALL, fails_aws_calls=False),
     _define_restore("damaged-snapshot", _damage_oldest_snapshot, holds_back=True),
     _define_restore("failed-zone", situations.lose_zone_of_majority, holds_back=True),
 )

@@ -21,7 +21,11 @@ class _Shrink(Operation):
     def observe_outcome(self) -> Outcome:
         """Also count the writes in the snapshots, because a shrink must take one before a member leaves."""
         outcome = super().observe_outcome()
-        saved = {("snapshot", write) for database in self.world.files.values() for write in database.writes}
+        saved = {
+            ("snapshot", write)
+            for database in self.world.files.values()
+            for write in database.writes & outcome.kept_data
+        }
         return replace(outcome, kept_data=outcome.kept_data | saved)
 
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.model.records import JOINING
+from etcd_resize.model.records import BOOTSTRAPPING, JOINING
 from etcd_resize.model.recovery.preview import LeaseSummary
+from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
+from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.fakes.recovery.recovery_steps import get_host, get_instance, interrupt_restore
 from tests.support.fakes.recovery.simulated_recovery import Database
+from tests.support.fakes.stacks.cloudformation import get_entry_number
 from tests.support.sweep.stack import SPLIT_CLUSTER_ID, SweptStack
 
 
@@ -138,9 +142,72 @@ def disable_snapshot_key() -> SweptStack:
     return world
 
 
-def interrupt_recovery() -> SweptStack:
-    """Leave a restore whose function was killed after the first member had started."""
+def interrupt_recovery(phase: str = JOINING) -> SweptStack:
+    """Leave a restore whose function was killed after the first member had started, and a later write."""
     world = create_healthy_stack()
-    interrupt_restore(world, JOINING)
+    interrupt_restore(world, phase)
     world.write()
+    return world
+
+
+def stop_instances(world: SweptStack, *numbers: int) -> SweptStack:
+    """Stop the instances of these members."""
+    for number in numbers:
+        world.set_power(get_instance(world, number), is_powered=False)
+    return world
+
+
+def stop_first_member_of_recovery(phase: str = JOINING) -> SweptStack:
+    """Leave an unfinished restore, and stop the only instance that has the new cluster's write."""
+    world = interrupt_recovery(phase)
+    (first_host,) = world.list_serving_hosts()
+    return stop_instances(world, get_entry_number(first_host.name))
+
+
+def stop_old_members_during_bootstrap(*, has_started: bool) -> SweptStack:
+    """Leave a repair in ``bootstrapping`` that has given up two members, whose start would revive the old quorum."""
+    world = fill_disks(2, 3)
+    old_cluster_id = world.etcd.cluster_id
+
+    def interrupt() -> None:
+        if world.state.recovery.phase == BOOTSTRAPPING and has_started == (
+            world.etcd.cluster_id != old_cluster_id
+        ):
+            raise KeyboardInterrupt
+
+    world.before_side_effect = interrupt
+    with suppress(KeyboardInterrupt):
+        DamagedCluster(world).account.run("etcd-resize repair --give-up etcd-2,etcd-3 --yes")
+    world.before_side_effect = lambda: None
+    assert world.state.recovery.phase == BOOTSTRAPPING
+    assert len(world.instances.stopped) == 2
+
+    world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
+    world.write()
+    return break_hosts(world, 2, 3, is_disk_full=False)
+
+
+def stop_majority() -> SweptStack:
+    """Leave two stopped instances with all writes, and a running member without the last one."""
+    world = stop_instances(create_healthy_stack(), 3)
+    world.write()
+    stop_instances(world, 1, 2)
+    world.set_power(get_instance(world, 3), is_powered=True)
+    return world
+
+
+def stop_all_instances() -> SweptStack:
+    """Stop the instances of a healthy cluster."""
+    return stop_instances(create_healthy_stack(), 1, 2, 3)
+
+
+def fill_disks(*numbers: int) -> SweptStack:
+    """Keep these members down with their data, until somebody frees their disks."""
+    return break_hosts(create_healthy_stack(), *numbers, is_disk_full=True)
+
+
+def reboot_survivor() -> SweptStack:
+    """Leave one member whose etcd is silent, because it has had no quorum since its start."""
+    world = stop_instances(leave_one_survivor(), 3)
+    world.set_power(get_instance(world, 3), is_powered=True)
     return world
