@@ -111,6 +111,34 @@ def test_repair_refuses_to_abandon_a_majority_unless_each_member_is_named(
 
 
 @pytest.mark.ci
+def test_late_confirmation_spares_a_cluster_that_works_again(
+    playground: Playground, world: World, tmp_path: Path
+) -> None:
+    shell = DocShell(world, tmp_path).use_policy("on-call")
+    majority = [world.get_machine(number) for number in (2, 3)]
+    for machine in majority:
+        playground.kill(machine)
+
+    repair = "! etcd-resize repair --give-up story-2,story-3"
+    with (
+        world.inject_fault("no-capacity", "us-east-1b\nus-east-1c"),
+        shell.hold_question([repair]) as confirm,
+    ):
+        for machine in majority:
+            playground.restart(machine)
+        world.wait_for_healthy_voters(3)
+        put_key(world, b"keel")
+        machines = world.fingerprint_machines()
+
+        output = confirm()
+
+    assert "The cluster continues from" in output
+    assert "nothing was changed" in output
+    assert world.fingerprint_machines() == machines
+    assert b"keel" in read_test_keys(world)
+
+
+@pytest.mark.ci
 def test_repair_abandons_a_majority_on_request_and_the_stack_stops_it_later(
     playground: Playground, world: World, tmp_path: Path
 ) -> None:
@@ -134,7 +162,7 @@ def test_repair_abandons_a_majority_on_request_and_the_stack_stops_it_later(
     assert "old cluster" not in output
     shell.deploy([command])
     world.wait_for_healthy_voters(3)
-    assert read_test_keys(world) == {b"kept", b"keen"}
+    assert read_test_keys(world) >= {b"kept", b"keen"}
 
 
 @pytest.mark.long

@@ -5,13 +5,16 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections.abc import Mapping, Sequence
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
 from playground.client.installed_cli import install_cli
 from playground.host import tools
 from playground.host.tools import ROOT, find_etcd
+from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.git_origin import OriginRepository
 from tests.support.stacks.permissions import sign_in_as_operator
@@ -111,6 +114,41 @@ class DocShell:
         must occur in the lines. ``answers`` is the input for programs that prompt.
         """
         return self._run_script(self._build_script(lines, replacements), answers)
+
+    @contextmanager
+    def hold_question(self, lines: Sequence[str]) -> Iterator[Callable[[], str]]:
+        """Run these lines up to their first question, and yield a function that confirms it.
+
+        That function asserts that the lines succeed, and returns their whole output. A later question gets no answer.
+        """
+        command = [*self._playground.in_vpc_prefix, "sh", "-euc", self._build_script(lines, None)]
+        with (
+            tempfile.NamedTemporaryFile() as log,
+            subprocess.Popen(
+                command,
+                env=self._environment,
+                cwd=self._folder,
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                text=True,
+            ) as process,
+        ):
+
+            def read_output() -> str:
+                return Path(log.name).read_text(encoding="utf-8")
+
+            def is_asking() -> bool:
+                assert process.poll() is None, f"the command has asked no question:\n{read_output()}"
+                return "Type the name of the stack" in read_output()
+
+            def confirm() -> str:
+                process.communicate(f"{self._world.stack}\n", COMMAND_TIMEOUT_SECONDS)
+                assert process.returncode == 0, read_output()
+                return read_output()
+
+            wait_until(is_asking, "the command asks its question", COMMAND_TIMEOUT_SECONDS)
+            yield confirm
 
     def run_verbatim(self, lines: Sequence[str], answers: str = "") -> str:
         """Run these lines without any substitution, assert that they succeed, and return their output."""
