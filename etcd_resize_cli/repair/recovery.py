@@ -27,7 +27,7 @@ from etcd_resize.model.recovery.preview import (
 from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.planning.health.assessment import Quorum
-from etcd_resize.planning.recovery.consent import describe_offer
+from etcd_resize.planning.recovery.consent import describe_offer, list_other_options
 from etcd_resize.planning.recovery.data_loss import EXPIRED_SNAPSHOT_ADVICE
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.stakes import (
@@ -119,9 +119,10 @@ class Recovery:
         Try a restart of the members first, and otherwise continue from the newest available data. If that cannot be
         restored, offer the next source.
         """
+        other_options = list_other_options(self._abandon, self._leases)
         if health.recovering:
             start_members_of_unfinished_recovery(self._operations, self._give_up)
-        elif try_regain_quorum(self._operations, self._give_up, self._abandoned_ids):
+        elif try_regain_quorum(self._operations, self._give_up, self._abandoned_ids, other_options):
             return LostMembers()
 
         self._operations.warn_of_outdated_role()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 
 from etcd_resize.gate import Gate
@@ -85,15 +85,19 @@ def list_abandoned_addresses(operations: StackOperations) -> set[str]:
 
 
 def try_regain_quorum(
-    operations: StackOperations, given_up: Collection[str] = (), abandoned: Collection[str] = ()
+    operations: StackOperations,
+    given_up: Collection[str] = (),
+    abandoned: Collection[str] = (),
+    other_options: Sequence[str] = (),
 ) -> bool:
     """Restart the members that do not respond, and return whether the cluster has a quorum again.
 
     These members may have the newest data. Raise CommandError if the user does not confirm a restart that could
     disturb a working cluster. Members that are still starting are awaited instead. The members in ``given_up`` are
-    neither restarted nor awaited, and neither are the running instances with the IDs in ``abandoned``.
+    neither restarted nor awaited, and neither are the running instances with the IDs in ``abandoned``. An advised
+    command keeps ``other_options``.
     """
-    if not _Revival(operations, given_up, abandoned).restart_and_wait_for_quorum():
+    if not _Revival(operations, given_up, abandoned, other_options).restart_and_wait_for_quorum():
         for partition in operations.fetch_health_report().select_problems("partition"):
             operations.console.print(f"Warning: {partition}")
         return False
@@ -112,10 +116,15 @@ class _Revival:
     """One attempt to bring the quorum back."""
 
     def __init__(
-        self, operations: StackOperations, given_up: Collection[str], abandoned: Collection[str]
+        self,
+        operations: StackOperations,
+        given_up: Collection[str],
+        abandoned: Collection[str],
+        other_options: Sequence[str],
     ) -> None:
         self._operations = operations
         self._given_up = given_up
+        self._other_options = other_options
         self._unusable = list_abandoned_addresses(operations)
         """The addresses of the instances that are not to be started, and of those that EC2 could not restart."""
         self._booted_at: dict[str, float] = {}
@@ -260,7 +269,11 @@ class _Revival:
                 f"Warning: {problem}" for problem in self._assessment.report.select_problems("partition")
             )
             yield from explain_wait_for_quorum(
-                self._assessment, pending, self._list_excluded_addresses(), self._given_up
+                self._assessment,
+                pending,
+                self._list_excluded_addresses(),
+                self._given_up,
+                self._other_options,
             )
 
         return wait_while_starting(

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass, replace
 
+from etcd_resize.engine.recovery.member_data import UploadFailed
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, RETRY_LATER_REMEDY, Problem, Refused, Retryable
 from etcd_resize.model.data_verdict import SAVED, DataVerdict
@@ -66,7 +67,7 @@ class LastSnapshot:
         copies = self._list_copies(state, observation)
         candidates = self._rank_candidates(state, observation, copies, old_view)
 
-        for candidate in candidates:
+        for index, candidate in enumerate(candidates):
             # The upload takes minutes, in which etcd is down, so a refusal that is certain comes first.
             verdict = self._judge(state, observation, copies, candidate)
             try:
@@ -76,7 +77,10 @@ class LastSnapshot:
                     raise reason.with_context("cannot take the last snapshot") from reason
                 logger.warning("cannot take the last snapshot from %s: %s", candidate.member, reason)
                 copies = _record_failed_upload(copies, reason.problem)
-                if candidate.member not in self._request.give_up:
+
+                has_equal = any(other.revision == candidate.revision for other in candidates[index + 1 :])
+                can_other_upload = has_equal and isinstance(reason, UploadFailed)
+                if not (can_other_upload or candidate.member in self._request.give_up):
                     break
             else:
                 return verdict
@@ -154,10 +158,12 @@ class LastSnapshot:
         """Return whether this restore has taken its last snapshot from the quorum, before the members were stopped.
 
         It does so if the quorum needs instances that cannot upload. The command of release 0.16 does not say whether it
-        has, so the snapshot's name decides.
+        has, so the snapshot's name decides, unless that command has promised a snapshot from after the stop.
         """
         confirmed = self._request.confirmed_terms
-        may_have_one = confirmed is None or confirmed.has_early_snapshot
+        may_have_one = (
+            confirmed.has_early_snapshot if confirmed else not self._request.requires_final_snapshot
+        )
         if self._request.dry_run or not (may_have_one or observation.survivors.legacy_member_names):
             return False
 

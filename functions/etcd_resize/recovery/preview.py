@@ -5,6 +5,7 @@ This module changes neither the cluster nor the stored state.
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass, replace
 
 from etcd_resize.engine.recovery.failed_calls import is_failed_call
@@ -14,12 +15,13 @@ from etcd_resize.errors import RETRY_LATER_REMEDY, Refused, Retryable
 from etcd_resize.model.data_verdict import GIVEN_UP, DataVerdict
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import State
-from etcd_resize.model.recovery.consent import RecoveryTerms
+from etcd_resize.model.recovery.consent import DataAtRisk, RecoveryTerms
 from etcd_resize.model.recovery.preview import RecoveryPreview
 from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.access.users import get_reserved_user_names
 from etcd_resize.planning.recovery.consent import build_consent
+from etcd_resize.planning.recovery.data_loss import join_refusals
 from etcd_resize.planning.recovery.durations import estimate_downtime_seconds
 from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.phases import (
@@ -40,6 +42,8 @@ from etcd_resize.recovery.locking import observe_terms
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.sources import KEEP_LEASES_REMEDY, RepairSources
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -153,9 +157,12 @@ class RecoveryPreviewer:
             terms = self._build_terms(state, observation, DataVerdict())
             return RecoveryPreview(has_quorum=True, legacy_members=survivors.legacy_member_names, terms=terms)
 
-        if error := find_obstacle_to_rebuild(state, observation, self._request):
-            raise error
-        check_some_disk_has_room(survivors, self._request.give_up)
+        try:
+            if error := find_obstacle_to_rebuild(state, observation, self._request):
+                raise error
+            check_some_disk_has_room(survivors, self._request.give_up)
+        except DataAtRisk as refusal:
+            raise self._complete_offer(refusal, state, observation) from None
 
         ranking = RepairSources(self._stack, self._request, self._preparation).rank(state, observation)
         preview = RecoveryPreview(
@@ -170,6 +177,17 @@ class RecoveryPreviewer:
         if member and self._preparation.needs_upload(member, survivors) and not self._request.is_second_look:
             return self._add_leases_of_member(preview, find_members_with_data(state, survivors)[member])
         return preview
+
+    def _complete_offer(self, refusal: DataAtRisk, state: State, observation: Observation) -> DataAtRisk:
+        """Add to a refusal what the data gate would refuse next, so that the offered command goes through."""
+        request = replace(self._request, give_up=(*self._request.give_up, *refusal.offer.names))
+        try:
+            RepairSources(self._stack, request, self._preparation).rank(state, observation)
+        except DataAtRisk as next_refusal:
+            return join_refusals(refusal, next_refusal)
+        except (Refused, Retryable) as reason:  # The remedy without a loss holds in any case.
+            logger.warning("cannot check the way on: %s", reason)
+        return refusal
 
     def _add_leases_of_member(self, preview: RecoveryPreview, member: DesiredMember) -> RecoveryPreview:
         """Make the member from which the repair would start upload its database, and summarize its leases."""

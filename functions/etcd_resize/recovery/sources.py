@@ -44,6 +44,7 @@ from etcd_resize.planning.recovery.plans import (
 )
 from etcd_resize.planning.recovery.snapshot_lineage import backfill_recovery_record
 from etcd_resize.planning.recovery.stakes import (
+    find_superseded_members,
     list_member_copies,
     list_snapshot_copies,
     list_unusable_members,
@@ -100,9 +101,8 @@ class RepairSources:
             state, observation.survivors, members, list_divergences(state, observation)
         )
         # The revisions of another history prove nothing, so such data is only the last resort.
-        outsiders = find_abandoned_members(state) | {
-            entry.member for entry in list_divergences(state, observation)
-        }
+        outsiders = find_abandoned_members(state) | find_superseded_members(copies)
+        outsiders |= {entry.member for entry in list_divergences(state, observation)}
         usable = [source for source in members.values() if not source.problem]
         candidates = [source for source in usable if source.member not in outsiders] or usable
 

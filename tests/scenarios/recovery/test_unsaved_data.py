@@ -8,21 +8,28 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.errors import Unavailable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.model.data_verdict import GIVEN_UP, SAVED
 from etcd_resize.model.instance_status import REPLAY_FAILED, REPLAY_UNFINISHED
 from etcd_resize.model.membership import Member
-from etcd_resize.model.records import BOOTSTRAPPING, JOINING
+from etcd_resize.model.records import BOOTSTRAPPING, JOINING, STOPPING
+from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS
+from etcd_resize.planning.recovery import phases
+from etcd_resize.planning.rules import choose_snapshot_source
 from tests.support.account.services import build_error
 from tests.support.account.terminal import Terminal
+from tests.support.fakes.durations import Durations
 from tests.support.fakes.recovery import recovery_stacks
 from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.recovery.recovery_steps import (
+    create_slow_stack,
     get_host,
     get_instance,
     interrupt_restore,
     recover_without_replacements,
+    run_until_waiting,
 )
 from tests.support.sweep.stack import SweptCluster, SweptStack
 from tests.support.sweep.worlds import situations
@@ -298,3 +305,133 @@ def test_unread_snapshot_does_not_hide_the_members_of_other_owners(
 
     assert "members outside this stack" in reply["Refused"]
     assert not world.etcd.history
+
+
+def find_restart(terminal: Terminal) -> str:
+    """Return the only restart that a refusal advises."""
+    (command,) = re.findall(r"etcd-resize restart(?: etcd-\d)+", terminal.error)
+    return str(command)
+
+
+def test_one_restart_brings_all_stopped_instances_back() -> None:
+    world = stop_all_instances()
+    writes = world.collect_kept_writes()
+
+    run(world, find_restart(run(world, format_restore(world)))).check_exit_status()
+    run(world, format_restore(world)).check_exit_status()
+
+    assert writes <= world.collect_kept_writes()
+
+
+def test_restart_brings_the_hanging_first_member_of_an_unfinished_recovery_back() -> None:
+    world = interrupt(JOINING)
+    writes = get_served_writes(world)
+    situations.break_hosts(world, 1, has_crashed=True)
+    world.mishaps.add(Mishap.SILENT_AGENT, get_instance(world, 1))
+
+    command = find_restart(run(world, "etcd-resize repair"))
+    world.mishaps.clear()
+    run(world, command).check_exit_status()
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
+def test_offer_for_a_partition_also_names_the_member_that_cannot_start() -> None:
+    world = set_power(situations.partition_members(), 3, is_powered=False)
+    world.mishaps.add(Mishap.NO_CAPACITY, get_instance(world, 3))
+
+    refusal = run(world, "etcd-resize repair")
+    assert find_restart(refusal) == "etcd-resize restart etcd-3"
+    assert find_offer(refusal) == "etcd-resize repair --give-up etcd-2,etcd-3"
+
+    began_at = world.clock.now
+    run(world, find_offer(refusal))
+    assert 0 <= world.state.recovery.started_at - began_at < 2 * 60
+
+
+def test_restore_saves_an_equal_member_if_the_first_cannot_upload() -> None:
+    world = situations.terminate_members(situations.create_healthy_stack(5), 1, 2, 3)
+    writes = world.collect_kept_writes()
+    get_host(world, 4).machine.unsendable = True
+
+    run(world, format_restore(world)).check_exit_status()
+
+    assert writes <= world.collect_kept_writes()
+
+
+def interrupt_repair(world: SweptStack, give_up: list[str]) -> None:
+    """Start a repair, and kill the function before it has seen its first member start the new cluster."""
+    old_cluster_id = world.etcd.cluster_id
+
+    def interrupt() -> None:
+        if world.state.recovery.phase == BOOTSTRAPPING and world.etcd.cluster_id != old_cluster_id:
+            raise KeyboardInterrupt
+
+    world.before_side_effect = interrupt
+    with pytest.raises(KeyboardInterrupt):
+        recover_without_replacements(world, give_up)
+
+    world.before_side_effect = lambda: None
+    world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
+
+
+def test_given_up_member_does_not_outrank_a_first_member_without_a_revision_bump(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(phases, "REVISION_BUMP", 0)  # etcd 3.4 cannot bump the revision.
+    world = situations.break_hosts(situations.create_healthy_stack(5), 5, has_crashed=True)
+    for _ in range(3):
+        world.write()
+    situations.break_hosts(situations.terminate_members(world, 1, 2, 3), 5, has_crashed=False)
+    interrupt_repair(set_power(world, 4, is_powered=False), ["etcd-4"])
+
+    assert world.write()
+    writes = get_served_writes(world)
+    situations.break_hosts(set_power(world, 4, is_powered=True), 5, has_crashed=True)
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
+def test_last_snapshot_of_an_earlier_attempt_does_not_fulfil_the_promise_of_an_older_command() -> None:
+    world = situations.break_hosts(situations.create_healthy_stack(), 3, has_crashed=True)
+    gateway = world.stack().connect_to_endpoints(world.state.endpoints)
+    take_snapshot(world.stack(), gateway, choose_snapshot_source(gateway.view()), last=True)
+    assert world.write()
+
+    # The command of release 0.16 stops the instances that have fallen silent during its question.
+    set_power(world, 1, 2, is_powered=False)
+    reply = recovery_stacks.request_recovery(
+        world, snapshot=world.bucket.snapshots[0], requires_final_snapshot=True
+    )
+
+    assert "--give-up etcd-1,etcd-2" in reply["Refused"]
+
+
+def test_minority_of_a_quorum_does_not_cover_the_members_whose_agents_are_silent() -> None:
+    world = situations.create_healthy_stack()
+    for number in (1, 2):
+        world.mishaps.add(Mishap.SILENT_AGENT, get_instance(world, number))
+
+    def write_and_power_off() -> None:
+        if world.state.recovery.phase == STOPPING:
+            world.clock.ticks.remove(write_and_power_off)
+            assert situations.break_hosts(world, 3, has_crashed=True).write()
+            set_power(world, 1, 2, is_powered=False)
+
+    world.clock.ticks.append(write_and_power_off)
+    reply = recovery_stacks.request_recovery(
+        world, snapshot=world.bucket.snapshots[0], requires_final_snapshot=True
+    )
+
+    assert "--give-up etcd-1,etcd-2" in reply["Refused"]
+
+
+def test_advice_during_a_wait_keeps_the_options() -> None:
+    world = create_slow_stack(1, Durations(start=600))
+    world.set_power(get_instance(world, 1), is_powered=False)
+
+    output = run_until_waiting(world, "repair --leases keep")
+
+    assert "run etcd-resize repair --give-up etcd-1 --leases keep" in output

@@ -141,11 +141,12 @@ def explain_wait_for_quorum(
     pending: PendingStart,
     excluded_addresses: Collection[str] = (),
     given_up: Collection[str] = (),
+    other_options: Sequence[str] = (),
 ) -> Iterator[str]:
     """Yield what may follow a wait for starting members without a quorum, and how to end that wait.
 
     The sentences have no final period. A repair will not restart the members at ``excluded_addresses``, and
-    ``given_up`` has the names that the user has passed with ``--give-up``.
+    ``given_up`` has the names that the user has passed with ``--give-up``. The advice keeps ``other_options``.
     """
     silent = [voter for voter in assessment.voters if voter.may_vote and not voter.is_responding]
     if any(voter.address not in excluded_addresses for voter in silent):
@@ -166,7 +167,8 @@ def explain_wait_for_quorum(
         lossless_advice and any(may_work_unseen_without(assessment, member) for member in pending.members)
     ):
         names = ",".join(sorted({*given_up, *(member.name for member in pending.members)}))
+        options = format_command("--give-up", names, *other_options)
         yield (
             "A rebuild without the starting members ends the wait, but loses the writes that no other member or"
-            f" snapshot has. If you accept that, and clients cannot write, run {REPAIR_COMMAND} --give-up {names}"
+            f" snapshot has. If you accept that, and clients cannot write, run {REPAIR_COMMAND} {options}"
         )

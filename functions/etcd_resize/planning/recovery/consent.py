@@ -81,9 +81,16 @@ def describe_offer(
     words = ["etcd-resize", "restore", snapshot] if snapshot else ["etcd-resize", "repair"]
     if names := {*give_up, *offer.names}:
         words += ["--give-up", ",".join(sorted(names))]
-    if names := {*abandon, *offer.abandon}:
-        words += ["--abandon", ",".join(sorted(names))]
-    if leases != LEASES_AUTO:
-        words += ["--leases", leases]
+    words += list_other_options({*abandon, *offer.abandon}, leases)
 
     return f"{offer.refusal}. {offer.purpose}, run {format_command(*words)}"
+
+
+def list_other_options(abandon: Collection[str], leases: str) -> list[str]:
+    """Return the words that follow ``--give-up`` in an advised command, so that it keeps the user's options."""
+    words = []
+    if abandon:
+        words += ["--abandon", ",".join(sorted(abandon))]
+    if leases != LEASES_AUTO:
+        words += ["--leases", leases]
+    return words

@@ -15,6 +15,7 @@ from etcd_resize.errors import (
     Unreached,
     UnusableSource,
 )
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.recovery.consent import DataAtRisk, GiveUpOffer
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.data_gate import DataCopy
@@ -22,6 +23,8 @@ from etcd_resize.planning.data_gate import DataCopy
 _NEW_MEMBERS_WARNING = (
     "Give nothing up if the cause would affect new instances, too, because etcd would stay down"
 )
+RESTART_PLACEHOLDER = "<restart>"
+"""Stands for one command that restarts all members with the same remedy. Alone, each would wait for a quorum."""
 REPEAT_ADVICE = "Once that call works, run this command again"
 EXPIRED_SNAPSHOT_ADVICE = (
     "S3 keeps an expired snapshot for seven more days,"
@@ -93,6 +96,12 @@ def build_restore_refusal(blocking: Sequence[DataCopy]) -> Refused:
     )
 
 
+def join_refusals(first: DataAtRisk, second: DataAtRisk) -> DataAtRisk:
+    """Return one refusal in place of two, the second of which would follow the offer of the first."""
+    offer = replace(second.offer, names=(*first.offer.names, *second.offer.names))
+    return DataAtRisk(f"{first}. Besides, {second.problem.text}", second.problem.remedy, offer)
+
+
 def _list_problems(members: Iterable[DataCopy]) -> str:
     """Name each problem once, after the members that have it."""
     names_by_problem: dict[str, list[str]] = {}
@@ -102,5 +111,13 @@ def _list_problems(members: Iterable[DataCopy]) -> str:
 
 
 def _join_remedies(copies: Iterable[DataCopy]) -> str:
-    remedies = dict.fromkeys(copy.remedy or RETRY_LATER_REMEDY for copy in copies)
+    """Name each remedy once."""
+    names_by_remedy: dict[str, list[str]] = {}
+    for copy in copies:
+        names_by_remedy.setdefault(copy.remedy or RETRY_LATER_REMEDY, []).append(copy.member)
+
+    remedies = (
+        remedy.replace(RESTART_PLACEHOLDER, format_command("etcd-resize", "restart", *names))
+        for remedy, names in names_by_remedy.items()
+    )
     return f"{'; '.join(remedies)}. Then run this command again"

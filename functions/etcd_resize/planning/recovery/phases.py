@@ -18,7 +18,7 @@ from etcd_resize.instance.agent import REVISION_BUMP
 from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.instance_status import UNREACHABLE
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
 from etcd_resize.model.plan import Step
 from etcd_resize.model.records import (
     BOOTSTRAPPING,
@@ -498,7 +498,9 @@ def _list_quorum_instances(state: State, observation: Observation) -> tuple[str,
     if view and has_latest_quorum(state, observation):
         hosts = {host for voter in view.voters if voter.health.serving for host in voter.hosts}
         responding = observation.survivors.responding_members
-        return tuple(sorted(managed.instance for managed in responding if managed.identity.address in hosts))
+        instances = sorted(managed.instance for managed in responding if managed.identity.address in hosts)
+        # The others can acknowledge writes that a minority never receives.
+        return tuple(instances) if len(instances) >= compute_quorum_size(len(view.voters)) else ()
 
     # The first member of an interrupted recovery may have taken writes that the earlier quorum lacks.
     has_new_history = state.recovery.phase == BOOTSTRAPPING and not is_before_point_of_no_return(

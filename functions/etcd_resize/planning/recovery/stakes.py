@@ -10,7 +10,6 @@ from dataclasses import replace
 
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.data_verdict import GIVEN_UP, NO_NEWER, DataVerdict, Release
-from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.formats.versions import parse_version
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
@@ -18,6 +17,7 @@ from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.records import BOOTSTRAPPING, ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.data_gate import DataCopy
+from etcd_resize.planning.recovery.data_loss import RESTART_PLACEHOLDER
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.survivors import indicates_damaged_data, indicates_host_problem
 
@@ -82,6 +82,16 @@ def list_instances_of_current_cluster(state: State) -> list[str]:
 def is_left_behind(copy: DataCopy) -> bool:
     """Return whether a member's data is not part of the current cluster's history, because a recovery discarded it."""
     return copy.earlier_release is not None and copy.earlier_release.reason != NO_NEWER
+
+
+def find_superseded_members(copies: Collection[DataCopy]) -> set[str]:
+    """Return the members that a recovery has left behind, unless its own cluster has no data left.
+
+    Their revisions can be higher than those of that cluster, because etcd 3.4 cannot bump the revision.
+    """
+    if all(copy.earlier_release or copy.is_gone for copy in copies):
+        return set()
+    return {copy.member for copy in copies if is_left_behind(copy)}
 
 
 def is_quorum_readable(state: State, survivors: SurvivingMembers) -> bool:
@@ -204,16 +214,18 @@ def _describe_silent_member(survivors: SurvivingMembers, managed: ManagedMember)
     copy = DataCopy(managed.instance, managed.name)
     status = survivors.get_instance_status(managed)
     subject = f"its instance {managed.instance}"
-    restart = format_command("etcd-resize", "restart", managed.name)
 
     if survivors.is_instance_stopped(managed):
-        return replace(copy, problem=f"{subject} is stopped", remedy=f"start it with {restart}")
+        return replace(
+            copy, problem=f"{subject} is stopped", remedy=f"start what is stopped with {RESTART_PLACEHOLDER}"
+        )
     if status.state == UNREACHABLE:
         return replace(
             copy,
             is_out_of_reach=True,
             problem=f"{subject} does not answer",
-            remedy="check these instances and their security group for the ports 2378 to 2380",
+            remedy="check these instances and their security group for the ports 2378 to 2380. If they hang, use"
+            f" {RESTART_PLACEHOLDER}",
         )
 
     details = f" ({status.last_message})" if status.last_message else ""
