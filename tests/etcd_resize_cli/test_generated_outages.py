@@ -7,16 +7,17 @@ properties must hold:
 - Each ``Next:`` parses, and its command does not refuse it.
 - Within four commands the cluster is healthy, or ``status`` names what a person must do. A stack that can only be
   deleted ends deleted.
-- No advice discards acknowledged writes without saying so.
+- Each acknowledged write is served or saved, as ``WriteLedger`` checks. Clients write whenever there is a quorum.
 
 The cases of three members are enumerated: every pair of faults against every command, every command between the check
 and the step of another, every fault of a hidden cluster whose members start slowly, and every failed status of the
-stack beside stopped and terminated members. Other sizes, and failed updates, are drawn. CI runs the first shard of each
-kind.
+stack beside stopped and terminated members. Other sizes, failed updates, missed requests and failed starts are drawn.
+CI runs the first shard of each kind.
 """
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -33,6 +34,7 @@ from etcd_resize_cli.repair.revival import try_regain_quorum
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.recovery.interleaving import Interleaving
+from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.recovery.outage_scenario import FAILED_STATUSES, Scenario
 from tests.support.fakes.recovery.recovery_steps import open_operations
 
@@ -155,6 +157,27 @@ def test_commands_keep_the_quorum_and_the_advice_leads_out(shard: int) -> None:
             scenario.break_cluster()
             scenario.check_status()
             scenario.run_arbitrary_command()
+            scenario.follow_advice()
+
+
+@pytest.mark.parametrize("shard", list_shards(20))
+def test_missed_requests_and_failed_starts_cost_no_write(shard: int) -> None:
+    for seed in range(shard * 15, (shard + 1) * 15):
+        with create_scenario(seed, size=3) as scenario:
+            generator = scenario.random
+            # The clients write between the faults, so the member that fails last has the newest data.
+            for number in generator.sample(NUMBERS, generator.randint(2, 3)):
+                scenario.inject_fault(generator.choice(("stopped", "crashed", "terminated")), number)
+                scenario.world.write()
+
+            restore = f"restore {scenario.world.bucket.snapshots[0]}"
+            scenario.run_with_mishap(
+                generator.choice(("repair", "repair", restore)),
+                generator.choice(list(Mishap)),
+                generator.choice(NUMBERS),
+                skip=generator.choice((0, 0, generator.randrange(15))),
+                times=generator.choice((1, 2, math.inf)),
+            )
             scenario.follow_advice()
 
 

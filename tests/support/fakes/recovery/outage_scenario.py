@@ -19,7 +19,6 @@ from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, Health, Identity, Member
 from etcd_resize.model.records import State
-from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -28,7 +27,10 @@ from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import CommandFailedError, Terminal
 from tests.support.fakes.builders import events
 from tests.support.fakes.durations import GIB, Durations, draw_durations
+from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.recovery.tracking_bucket import TrackingBucket
+from tests.support.fakes.recovery.write_ledger import WriteLedger
 from tests.support.fakes.services.etcd import FakeGateway
 from tests.support.fakes.stacks.certificates import invoke_action
 from tests.support.fakes.stacks.cloudformation import get_entry_instance
@@ -40,8 +42,6 @@ FAULTS = (
 FAILED_STATUSES = tuple(
     status.value for status in StackStatus if re.search("FAILED|ROLLBACK_COMPLETE$", status)
 )
-DATA_LOSS_PATTERN = re.compile(r"[Ww]rites [^.\n]* lost|has all writes up to|including any data")
-"""What the advice or its command must have said if acknowledged writes are gone."""
 WARNINGS = ("Clients cannot write meanwhile", "may still serve clients, and will be stopped")
 """What a command must have printed before it may interrupt a working cluster."""
 BLIND_RESTART_WARNINGS = ("without a check that the others keep the quorum", "so the quorum is unknown")
@@ -55,6 +55,7 @@ SLOW_STARTS = Durations(start=420, database_bytes=int(1.5 * GIB))
 class WatchedStack(SimulatedStack):
     """A simulated stack that fails the test if an action takes its quorum away without a warning."""
 
+    bucket: TrackingBucket = field(default_factory=TrackingBucket)
     terminal: Terminal | None = None
     """The terminal of the command that is running, or None while the test itself breaks the cluster."""
     stopped_by_command: set[str] = field(default_factory=set)
@@ -67,6 +68,10 @@ class WatchedStack(SimulatedStack):
     """A hook that runs after a command's last check, just before its disruptive step takes effect."""
     after_step: Callable[[], None] = lambda: None
     """A hook that runs while the effect of that step lasts."""
+
+    def __post_init__(self) -> None:
+        self.bucket.world = self
+        super().__post_init__()
 
     @contextmanager
     def watch_quorum(
@@ -117,6 +122,16 @@ class WatchedStack(SimulatedStack):
             super().send_command(identity, text)
 
 
+class WatchedCluster(SimulatedCluster):
+    """A stack in the fake account, in which the command's copies of snapshots have a content, too."""
+
+    world: WatchedStack
+
+    def _copy_snapshot(self, source_key: str, target_key: str) -> None:
+        super()._copy_snapshot(source_key, target_key)
+        self.world.bucket.record_copy(source_key, target_key)
+
+
 class StackWithOldMember(ManagedStack):
     """The stack as it would be if it had joined a cluster that already had the member ``old_name``."""
 
@@ -150,8 +165,10 @@ class Scenario:
             self.slow_down(durations)
         world.write()
         world.take_snapshot()
-        self.unsaved_write, self.revision = world.write(), world.etcd.revision
-        self.cluster = SimulatedCluster(world)
+        world.write()
+        self.ledger = WriteLedger(world)
+        world.has_busy_clients = True
+        self.cluster = WatchedCluster(world)
         self.account, self.stack = self.cluster.account, self.cluster.stack
         get_health, remove, move_leader = world.etcd.get_health, FakeGateway.remove, FakeGateway.move_leader
 
@@ -217,7 +234,9 @@ class Scenario:
         if (
             status == "ROLLBACK_COMPLETE"
         ):  # CloudFormation has deleted all instances, so no data is left to lose.
-            self.revision = 0
+            self.world.has_busy_clients = False
+            with self.ledger.excuse_destruction():
+                self.ledger.is_stack_deleted = True
 
     def inject_fault(self, fault: str, number: int = 1, peer_number: int = 0) -> None:
         """Break the member with this number. A cut separates it from the member with ``peer_number``."""
@@ -257,7 +276,8 @@ class Scenario:
         if fault in {"stopped", "rebooted"}:
             world.set_power(instance, is_powered=fault == "rebooted")
         elif fault == "terminated":
-            world.destroy(instance)
+            with self.ledger.excuse_destruction():
+                world.destroy(instance)
 
     def break_etcd(self, fault: str, host: Any, peer_name: str) -> None:
         etcd = self.world.etcd
@@ -294,10 +314,18 @@ class Scenario:
         for command in ("schedules",) * bool(self.world.etcd.broken_links) + (self.random.choice(commands),):
             self.try_run(command)
 
-    def try_run(self, command: str) -> None:
-        """Run a command, and decline its questions. A refusal is a valid outcome."""
+    def try_run(self, command: str, *, confirms: bool = False) -> None:
+        """Run a command, and by default decline its questions. A refusal is a valid outcome."""
         with suppress(CommandFailedError, EtcdResizeError):
-            self.run(command, confirms=False)
+            self.run(command, confirms=confirms)
+
+    def run_with_mishap(self, command: str, mishap: Mishap, number: int, skip: int, times: float) -> None:
+        """Confirm a command while requests to one member go unanswered, or its starts fail."""
+        instance = get_entry_instance(self.world.member_entries[number - 1])
+        self.transcript.append(f"{mishap} of etcd-{number}, {times} times after {skip}")
+        self.world.mishaps.add(mishap, instance, skip=skip, times=times)
+        self.try_run(command, confirms=True)
+        self.world.mishaps.clear()
 
     def run(self, command: str, *, confirms: bool) -> None:
         """Run a subcommand, a printed command line, or some work of the functions. Raise an error if it fails."""
@@ -321,13 +349,13 @@ class Scenario:
                 case ["disconnect"]:
                     terminal.output += str(invoke_action(world, "disconnect"))
                 case ["etcd-resize" | "aws", *_]:
-                    self.account.run(command, terminal)
+                    with self.ledger.watch_command(command, terminal):
+                        self.account.run(command, terminal)
                 case [*_, "--dry-run"]:
-                    before = repr((world.hosts, world.state, world.etcd.history))
-                    self.account.run(f"etcd-resize {command}", terminal)
-                    assert repr((world.hosts, world.state, world.etcd.history)) == before
+                    self._run_dry(command, terminal)
                 case _:
-                    self.account.run(f"etcd-resize {command}", terminal)
+                    with self.ledger.watch_command(command, terminal):
+                        self.account.run(f"etcd-resize {command}", terminal)
             terminal.check_exit_status()
         except EtcdResizeError as error:
             terminal.output += f"error: {error}"
@@ -339,6 +367,16 @@ class Scenario:
             assert not world.unannounced_outages, (
                 f"the quorum was lost without a warning: {world.unannounced_outages}"
             )
+            self.ledger.is_stack_deleted |= self.stack.status == "DELETE_COMPLETE"
+            self.ledger.check()
+
+    def _run_dry(self, command: str, terminal: Terminal) -> None:
+        """Run a command that must change nothing. The clients pause, because their writes would."""
+        world = self.world
+        before = repr((world.hosts, world.state, world.etcd.history))
+        with world.pause_clients():
+            self.account.run(f"etcd-resize {command}", terminal)
+        assert repr((world.hosts, world.state, world.etcd.history)) == before
 
     def run_schedules(self) -> None:
         """Run the automatic healing for three minutes, and then the defragmentation of large databases."""
@@ -392,17 +430,8 @@ class Scenario:
         return "" if self.stack.status == "DELETE_COMPLETE" else self.check_status()[1]
 
     def follow_advice(self) -> None:
-        """Run each ``Next:`` until there is none, and check that no data was discarded without a warning."""
+        """Run each ``Next:`` until there is none."""
         follow_advice(self.read_status, self.run_advised_command)
-        if self.stack.status == "DELETE_COMPLETE":
-            uris = self.world.bucket.snapshots
-            is_data_lost = max(map(snapshot_names.extract_revision, uris)) < self.revision
-        else:
-            database = self.world.read_database()
-            is_data_lost = database is not None and self.unsaved_write not in database.writes
-        assert not is_data_lost or DATA_LOSS_PATTERN.search("\n".join(self.transcript)), (
-            "data was discarded silently"
-        )
 
     def run_advised_command(self, command: str) -> bool:
         """Run a command, and return whether ``status`` can give further advice. A refusal fails the test."""
