@@ -73,7 +73,7 @@ PROMISES = (
         ("the first of three comes back ",),
     ),
     Promise(
-        "A deletion without a quorum saves a survivor's data. If no member answers, it must be forced.",
+        "A deletion without a quorum saves a survivor's data. If an instance is silent, it must be forced.",
         ("stack deleted ",),
     ),
     Promise(

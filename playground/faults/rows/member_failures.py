@@ -197,7 +197,9 @@ def check_deletion_without_quorum_saves_survivor(world: FaultWorld, _: ResponseM
     """Check that the deletion of a cluster that has lost one of its two members saves the data of the other."""
     world.run_etcdctl("put", "kept", "the last write", endpoint=world.endpoints[1])
     s3, bucket = world.playground.client("s3"), world.playground.get_outputs(world.stack)["SnapshotsBucket"]
-    world.kill(1)
+    lost = world.get_machine(1).instance
+    world.playground.unprotect_instances(lost)
+    world.playground.client("ec2").terminate_instances(InstanceIds=[lost])
     world.try_delete()
     world.expect(not world.machines, f"machines are left: {[machine.name for machine in world.machines]}")
     saved = s3.list_objects_v2(Bucket=bucket, Prefix=f"{world.stack}/snapshots/last-").get("Contents", ())

@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
 from playground.host.waiting import wait_until
 from playground.machines import machines
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
 from tests.support.processes.etcd import read_cluster_view, wait_for_healthy_cluster
 from tests.support.processes.process_stack import ProcessStack
 
@@ -77,6 +79,7 @@ def test_deletion_without_a_quorum_saves_the_survivor(
     stack: ProcessStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("etcd_resize.resources.last_snapshot.QUORUM_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("etcd_resize.resources.last_snapshot.SILENCE_TIMEOUT_SECONDS", 0.0)
     stack.resize(2)
     with closing(EtcdClient(stack.endpoints)) as client:
         client.measure_write_latency(
@@ -94,6 +97,12 @@ def test_deletion_without_a_quorum_saves_the_survivor(
         wait_until(
             lambda: not any(voter.health.leader for voter in client.observe_cluster().voters), "no leader"
         )
+    with pytest.raises(Refused, match="etcd-2 may have newer data"):
+        stack.send_cluster_event(stack.member_entries, action="Delete")
+
+    saved.clear()
+    stack.instances.terminated.add(get_entry_instance(stack.member_entries[1]))
+    stack.instances.protected -= stack.instances.terminated
     stack.delete()
     ((name, data),) = saved.items()
     assert name.startswith("last-partial-")
