@@ -37,6 +37,7 @@ from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_bo
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis import observation
+from etcd_resize_cli.diagnosis.checks.database import is_too_full_for_new_members
 from etcd_resize_cli.diagnosis.remedies import outdated_role
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
@@ -107,11 +108,15 @@ class StackOperations:
             return observation.observe_cluster(self.account, get_cluster_stack(self.account, self.stack.id))
 
     def explain_blocked_replacement(self, lost_members: LostMembers) -> str:
-        """Return why a failed zone keeps these members from being replaced in place, or an empty string."""
+        """Return why a full database or a failed zone keeps these members from being replaced, or an empty string."""
         with denials.skip_on_error("check the availability zones"):
-            return survey.explain_blocked_replacement(
-                self.account, self.stack, self.observe_cluster(), lost_members.names
-            )
+            situation = self.observe_cluster()
+            if lost_members.names and is_too_full_for_new_members(situation.report):
+                return (
+                    f"{', '.join(lost_members.names)} cannot be replaced while the database is full."
+                    " For the next step, run etcd-resize status"
+                )
+            return survey.explain_blocked_replacement(self.account, self.stack, situation, lost_members.names)
         return ""
 
     def take_inventory(self) -> Inventory:

@@ -14,6 +14,7 @@ from etcd_resize.planning.health.assessment import (
 )
 from etcd_resize.planning.health.evidence import MIB
 from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.rules import DISARM_QUOTA_FRACTION
 from etcd_resize.planning.safety import judge_removal
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.diagnosis.actions import (
@@ -187,6 +188,12 @@ def _advise_more_memory(finding: Finding, situation: Situation, bytes_in_use: in
 
 def _get_smallest_own_quota(report: HealthReport) -> int:
     return min((managed.quota for managed in report.managed), default=int(ETCD_DEFAULTS["QuotaBackendBytes"]))
+
+
+def is_too_full_for_new_members(report: HealthReport) -> bool:
+    """Return whether the stack would refuse to replace members, because of an alarm that is raised or about to be."""
+    used = max((member.quota_used for member in report.members), default=0.0)
+    return used >= (DISARM_QUOTA_FRACTION if report.select_problems("no-space") else 1.0)
 
 
 def can_defragment_free_enough_space(report: HealthReport) -> bool:

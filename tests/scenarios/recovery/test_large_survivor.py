@@ -1,4 +1,4 @@
-"""Test the repair from a survivor whose database is slow to load, or too large to upload."""
+"""Test the repair from a survivor whose database is full, slow to load, or too large to upload."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 from etcd_resize.model.instance_status import REPLAY_FINISHED, REPLAY_RUNNING, InstanceStatus, UploadResult
 from etcd_resize.model.membership import Identity
 from etcd_resize_cli.errors import CommandError
+from tests.support.account.advice import follow_advice
 from tests.support.fakes.durations import Durations
 from tests.support.fakes.recovery.recovery_steps import (
     count_writes,
@@ -18,6 +19,7 @@ from tests.support.fakes.recovery.recovery_steps import (
     get_instance,
     repair,
     restore,
+    run_command,
 )
 
 REPLAY_SECONDS = 1200
@@ -71,3 +73,32 @@ def test_database_that_is_too_large_to_upload_is_kept_and_blames_no_subnet(
 
     assert "subnet" not in repair(world)
     assert count_writes(world) == writes
+
+
+@pytest.mark.parametrize("used_share", [0.1, 1.0], ids=["unused space", "current keys"])
+def test_status_leads_from_a_full_survivor_to_three_members_without_a_failed_update(
+    used_share: float,
+) -> None:
+    world = create_stack(3)
+    writes = count_writes(world)
+    size = world.stack().settings.quota + 4096
+    world.etcd.size = int(size * used_share)
+    world.etcd.alarms = ("NOSPACE on etcd-3",)
+    for number in (1, 2):
+        world.destroy(get_instance(world, number))
+
+    def fill_first_member() -> None:
+        if world.etcd.alarms:
+            world.etcd.sizes.setdefault(world.etcd.members[0].id, (size, world.etcd.size))
+
+    def run_advice(line: str) -> bool:
+        arguments = line.removeprefix("etcd-resize ")
+        output = run_command(world, f"{arguments} --yes" if arguments == "repair" else arguments).output
+        assert "ROLLBACK" not in output
+        return True
+
+    world.clock.ticks.append(fill_first_member)
+    follow_advice(lambda: run_command(world, "status").output, run_advice)
+
+    assert "is fine: 3 of 3" in run_command(world, "status").output
+    assert (count_writes(world), world.etcd.alarms) == (writes, ())

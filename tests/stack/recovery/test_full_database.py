@@ -21,6 +21,7 @@ from tests.support.stacks.on_call import LARGE_VALUE, QUOTA_BYTES
 pytestmark = pytest.mark.stack
 
 MAX_ADVISED_COMMANDS = 4
+MAX_QUESTIONS = 3
 MAX_LARGE_WRITES = 2 * QUOTA_BYTES // len(LARGE_VALUE)
 WRITE_OVERHEAD_BYTES = 512
 
@@ -68,7 +69,7 @@ def create_full_cluster(world: World, desk: DocShell, *, key_count: int, has_ala
 def assert_status_leads_to_writes(world: World, desk: DocShell) -> None:
     followed, status = follow_advice(
         lambda: desk.run_commands(["etcd-resize status || true"]),
-        lambda line: desk.run_verbatim([f"{line} || true"], answers=f"{world.stack}\n"),
+        lambda line: desk.run_verbatim([f"{line} || true"], answers=MAX_QUESTIONS * f"{world.stack}\n"),
         MAX_ADVISED_COMMANDS,
     )
 
