@@ -109,8 +109,8 @@ class LastSnapshot:
         The member with the highest revision has all acknowledged writes, because a member applies a write before it
         acknowledges it. Among members with the same revision, the leader is preferred, because it has the most of
         what has no revision: leases and users. A member that an earlier recovery has left behind comes last, because
-        it has the data of an earlier cluster. Those that have diverged, or that etcd has named corrupt, come just
-        before it.
+        it has the data of an earlier cluster. Those that have diverged, are damaged, or that etcd has named corrupt,
+        come just before it.
         """
         leader = old_view.leader.name if old_view and old_view.leader else ""
         corrupt = filter(old_view.is_named_corrupt, old_view.members) if old_view else ()
@@ -120,7 +120,7 @@ class LastSnapshot:
         names -= set(observation.survivors.legacy_member_names)
 
         def rank(copy: DataCopy) -> tuple[bool, bool, int, bool]:
-            is_suspect = copy.is_diverged or copy.member in corrupt_names
+            is_suspect = copy.is_diverged or copy.is_damaged or copy.member in corrupt_names
             return not is_left_behind(copy), not is_suspect, copy.revision, copy.member == leader
 
         candidates = [
@@ -139,7 +139,7 @@ class LastSnapshot:
         kept = KeptData()
         if saved:
             copies = [replace(copy, is_saved=True) if copy.key == saved.key else copy for copy in copies]
-        if saved and not (saved.is_diverged or is_left_behind(saved)):
+        if saved and not (saved.is_diverged or saved.is_damaged or is_left_behind(saved)):
             is_from_quorum = is_quorum_readable(state, observation.survivors)
             kept = KeptData(saved.revision, is_from_quorum, is_permanent=True)
 
