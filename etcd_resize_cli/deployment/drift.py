@@ -39,6 +39,8 @@ class Drift:
     changed: Mapping[str, str]
     is_preview: bool = False
     """Whether the change belongs to a dry run, and so is not made."""
+    requests_replacement: bool = False
+    """Whether the change sets ``AutomaticReplacement``, which is not among the ``changed`` parameters."""
 
     @classmethod
     def from_update(
@@ -49,7 +51,7 @@ class Drift:
         # Resetting the parameter for automatic replacements replaces no member, so it needs no warning.
         after.pop(AUTOMATIC_REPLACEMENT_PARAMETER, None)
         changed = {name: value for name, value in after.items() if value != before.get(name)}
-        return cls(stack, after, changed, is_preview)
+        return cls(stack, after, changed, is_preview, AUTOMATIC_REPLACEMENT_PARAMETER in requested)
 
     def describe_for_terraform(self, request: Mapping[str, Any]) -> Iterator[str]:
         """Yield a warning if Terraform manages the stack, both before and after the change.
@@ -73,6 +75,11 @@ class Drift:
             lines = yaml.safe_dump({"Parameters": dict(self.changed)}, width=math.inf).splitlines()
             instruction = f"set these properties of the nested stack in the template of {stack.parent_name}"
             yield self._format_warning(deployment, instruction, [f"  {line}" for line in lines])
+        if self.requests_replacement:
+            yield (
+                f"Note that {deployment} resets {AUTOMATIC_REPLACEMENT_PARAMETER}. That does not undo the"
+                f" replacement, so you need not set this parameter in {stack.parent_name}."
+            )
         if "TemplateURL" in request:
             yield describe_template_of_parent(stack)
 

@@ -30,6 +30,7 @@ from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
+from etcd_resize_cli.deployment.drift import Drift
 from etcd_resize_cli.deployment.messages.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
 
@@ -211,6 +212,10 @@ class _TemplateUpdater:
         template = fetch_processed_template(self._account, self._stack.id)
         if repair_metadata := template.get("Metadata", {}).get(REPAIR_METADATA_KEY):
             self._echo("creating the deleted resources again.")
+            drift = Drift.from_update(self._stack.name, self._stack.parameters, requested)
+            for warning in drift.describe_for_parent(self._stack, {}):
+                self._console.print(warning)
+
             partial_url = repair_metadata.get(WITHOUT_MEMBERS_KEY) if postpone_member_stacks else None
             self._update_stack(partial_url or repair_metadata["Template"], requested)
 
