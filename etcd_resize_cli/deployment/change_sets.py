@@ -22,7 +22,7 @@ from etcd_resize.aws import (
     parse_tags,
 )
 from etcd_resize.errors import FAILED_DELETION_REMEDY
-from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.aws.stack_status import Allows, StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stack_failures import find_validation_failures
 from etcd_resize_cli.cloud.cloudformation.stacks import (
@@ -31,6 +31,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     find_deleted_failed_stack,
     find_stack,
     get_cluster_stack,
+    get_project_stack,
     require_project_stack,
     require_updatable,
 )
@@ -112,11 +113,15 @@ class StackChanger:
     def check_template_is_replaceable(self) -> None:
         """Raise CommandError if a deployment would replace a template of the user, or remove the user's resources.
 
-        A dry run only warns of the latter.
+        A dry run only warns of the latter. Also raise CommandError if the stack's status allows no update.
         """
         stack = describe_stack(self.account, self.name)
         if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
             return
+
+        if stack.was_created and not stack.status.allows(Allows.UPDATE):
+            # The description may be outdated, so this reads it again.
+            require_updatable(get_project_stack(self.account, self.name))
 
         if self.dry_run:
             stack = require_project_stack(self.account, stack)

@@ -21,9 +21,10 @@ def find_replacement_obstacle(account: Account, stack: Stack) -> str:
         )
 
     if added := list_added_resources(account, stack):
+        preparation = "" if stack.was_created else "run etcd-resize delete, "  # sam does not do that itself.
         return (
             f"this command's template would remove resources from {stack.name} that no release up to this one has"
-            f" declared: {', '.join(added)}. To keep them, build your edited template, and deploy it with sam deploy."
-            f" See {EDITED_TEMPLATE_PAGE}"
+            f" declared: {', '.join(added)}. To keep them, {preparation}build your edited template, and deploy it with"
+            f" sam deploy. See {EDITED_TEMPLATE_PAGE}"
         )
     return ""

@@ -18,7 +18,7 @@ from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.maintenance import log_keys
 from etcd_resize.model.maintenance.log_keys import StoredLog
 from etcd_resize.model.maintenance.maintenance_operations import LogUploads, UploadMemberLogs
-from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, require_updatable
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.console import create_console
@@ -97,6 +97,8 @@ def _require_member_log_support(stack: Stack) -> None:
     # This explains what to do about a stack whose creation has not finished, or whose release is unknown.
     stack.get_output(MEMBER_LOGS_OUTPUT if stack.lacks_outputs else "SnapshotsBucket")
     if MEMBER_LOGS_OUTPUT not in stack.outputs:
+        if stack.status.must_be_deleted:  # A deployment cannot help any more.
+            require_updatable(stack)
         raise CommandError(
             "this stack runs an earlier release, which cannot fetch the logs of members: log in to the instance"
             " (docs/incidents/manual-repair.md#log-in-to-an-instance). For the future, run etcd-resize deploy, and then"

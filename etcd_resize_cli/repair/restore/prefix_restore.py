@@ -30,6 +30,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     describe_missing_stack,
     find_project_stack,
+    require_operable,
 )
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
@@ -53,10 +54,12 @@ def restore_prefix(
 ) -> None:
     """Show how a snapshot differs from the cluster under a prefix, and restore the keys after confirmation."""
     stack = find_project_stack(account, name)
-    if stack is None or not stack.was_created:
+    if stack is None:
         raise CommandError(
             f"{describe_missing_stack(account, name)}. The option --prefix restores keys only into a running cluster"
         )
+    if not stack.was_created:
+        require_operable(stack)
 
     try:
         run = PrefixRestoreRun(account, stack, console, snapshot, prefix, overwrite=overwrite)
