@@ -199,6 +199,7 @@ def _run_command_and_report_errors(
     from etcd_resize_cli.diagnosis import command_history  # noqa: PLC0415
     from etcd_resize_cli.diagnosis.remedies.advice import look_up_runtime_remedy  # noqa: PLC0415
     from etcd_resize_cli.samconfig import selection  # noqa: PLC0415
+    from etcd_resize_cli.subcommands.unavailable_advice import mark_unavailable_advice  # noqa: PLC0415
 
     denials.reset()
     try:
@@ -209,6 +210,7 @@ def _run_command_and_report_errors(
         vars(arguments).update(options.target)
         _install_output_filters(arguments, output_context)
         account, name = Account(options.region, options.profile), _get_stack_name(options)
+        output_context.enter_context(mark_unavailable_advice(account, name, arguments))
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
             if spec.needs_stack:
                 for note in selection.list_notes(options, name, account.region):

@@ -47,11 +47,18 @@ def add_global_options(
     programs = rf"etcd-resize(?= (?:{names})(?![\w-]))|(?<!\$\()aws(?= {_AWS_COMMAND_PATTERN})"
     # The reason of a stack's failure names the stack after the subcommand. That option is not repeated.
     same_stack = rf"(?P<subcommand>(?: \w+){{1,2}}) --stack {re.escape(global_options.stack or '')}(?![\w-])"
-    user_texts = [value for value in arguments if re.search("[ '\"]", value)]
     alternatives = (
-        *(re.escape(repr(value)) for value in user_texts),
-        QUOTED_TEXT_PATTERN,
-        *(re.escape(value) for value in user_texts if value.strip()),
+        *list_literal_patterns(arguments),
         rf"(?<![\w/.-])(?P<program>{programs})(?:{same_stack})?",
     )
     return re.sub("|".join(alternatives), complete_command, text)
+
+
+def list_literal_patterns(arguments: Iterable[str]) -> list[str]:
+    """Return the patterns of the texts that are never advice: the user's ``arguments``, and anything in quotes."""
+    user_texts = [value for value in arguments if re.search("[ '\"]", value)]
+    return [
+        *(re.escape(repr(value)) for value in user_texts),
+        QUOTED_TEXT_PATTERN,
+        *(re.escape(value) for value in user_texts if value.strip()),
+    ]

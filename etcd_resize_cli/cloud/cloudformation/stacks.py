@@ -9,6 +9,7 @@ from datetime import datetime
 from functools import partial
 from itertools import takewhile
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import yaml
 from botocore.exceptions import ClientError
@@ -146,6 +147,10 @@ class Stack:
                 " release, run etcd-resize deploy first"
             )
         return self.outputs[name]
+
+
+_identified_stacks: WeakKeyDictionary[Account, dict[str, Stack]] = WeakKeyDictionary()
+"""The latest result of ``identify_stack``, by account and by the stack's name."""
 
 
 class ForeignStackError(CommandError):
@@ -374,6 +379,17 @@ def identify_stack(account: Account, stack: Stack) -> Stack:
     The kind follows from the template, so it is also known after a failed creation or deletion. If only the
     template's summary can be read, the kind may stay ``UNKNOWN``, and the command prints a warning.
     """
+    identified = _look_up_kind(account, stack)
+    _identified_stacks.setdefault(account, {})[stack.name] = identified
+    return identified
+
+
+def get_identified_stack(account: Account, name: str) -> Stack | None:
+    """Return the stack as this run of the command has last identified it, or None if it has not done so."""
+    return _identified_stacks.get(account, {}).get(name)
+
+
+def _look_up_kind(account: Account, stack: Stack) -> Stack:
     types = _list_resource_types(account, stack)
     if CLUSTER_RESOURCE_TYPE not in types:
         nested = _list_nested_clusters(account, stack) if events.STACK_RESOURCE_TYPE in types else ()
