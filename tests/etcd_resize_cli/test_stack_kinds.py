@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 import yaml
@@ -12,10 +13,14 @@ import yaml
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY, StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import get_stack, identify_stack
+from etcd_resize_cli.cloud.resource_inventory import StackResource
+from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment.roles.service_roles import get_minimum_role_revision
 from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE
-from etcd_resize_cli.repair.stack.missing_resources import remove_resources_from_template
+from etcd_resize_cli.repair.stack.missing_resources import recreate_resources, remove_resources_from_template
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
+from etcd_resize_cli.subcommands.unavailable_advice import MARK
+from scripts.interface.files import get_archive_version, list_release_archives
 from tests.support.account import stack_kinds
 from tests.support.account.advice import find_advice
 from tests.support.account.fake_account import FakeAccount
@@ -48,6 +53,8 @@ ARGUMENTS = {
 }
 """The arguments with which each subcommand runs. A subcommand that is not listed runs without any."""
 LINES = [f"{name} {arguments}".strip() for name in SUBCOMMANDS for arguments in ARGUMENTS.get(name, [""])]
+STACK_LINES = [line for line in LINES if SUBCOMMANDS[line.split()[0]].needs_stack or line == "list"]
+"""The command lines that look at a stack."""
 UNSIMULATED_LINES = {"status --by-prefix", "restore s3://bucket/a.db --prefix /a/ --yes"}
 """The command lines that need a part of the functions which a simulated cluster lacks."""
 STATUSES = ("CREATE_COMPLETE", "ROLLBACK_COMPLETE", "UPDATE_ROLLBACK_FAILED", "DELETE_FAILED")
@@ -97,7 +104,10 @@ def identify(account: FakeAccount) -> StackKind:
 # --- Stacks with a template of the user ---
 
 
-@pytest.mark.parametrize("status", STATUSES)
+@pytest.mark.parametrize(
+    "status",
+    [STATUSES[0], *(pytest.param(status, marks=pytest.mark.long) for status in STATUSES[1:-1]), STATUSES[-1]],
+)
 @pytest.mark.parametrize("kind", FOREIGN_STACKS)
 def test_each_subcommand_works_on_a_foreign_stack_or_refuses_without_a_change(kind: str, status: str) -> None:
     has_cluster = kind in {"own template", "lookalike"}
@@ -162,11 +172,9 @@ def test_refusal_of_a_parent_names_the_nested_stack_that_accepts_the_command(acc
 # --- Stacks of template.yaml ---
 
 
-@pytest.mark.parametrize("line", [line for line in LINES if line not in UNSIMULATED_LINES])
+@pytest.mark.parametrize("line", [line for line in STACK_LINES if line not in UNSIMULATED_LINES])
 def test_each_subcommand_treats_a_nested_or_edited_stack_like_any_other(line: str) -> None:
     subcommand = shlex.split(line)[0]
-    if not SUBCOMMANDS[subcommand].needs_stack and subcommand != "list":
-        return
 
     def run_on(cluster: SimulatedCluster) -> int | None:
         add_service_role(cluster.account)
@@ -183,6 +191,70 @@ def test_each_subcommand_treats_a_nested_or_edited_stack_like_any_other(line: st
     replaces_template = subcommand in {"deploy", "terraform"} and "--dry-run" not in line
     assert run_on(edited) == (1 if replaces_template else expected)
     assert not has_put_template(edited.account)
+
+
+@pytest.mark.parametrize(
+    ("status", "way_out", "permitted_changes"),
+    [
+        ("ROLLBACK_COMPLETE", "deploy", {"delete", "deploy", "restore"}),
+        ("DELETE_FAILED", "delete", {"delete"}),
+    ],
+)
+def test_each_subcommand_works_on_a_failed_stack_or_names_the_way_out(
+    status: str, way_out: str, permitted_changes: set[str]
+) -> None:
+    for line in STACK_LINES:
+        cluster = stack_kinds.create_failed_stack(status)
+        add_service_role(cluster.account)
+
+        terminal = run(cluster.account, line)
+
+        subcommand = shlex.split(line)[0]
+        changes = set(list_changes(cluster.account)) - {"invoke"}  # No function is left.
+        if terminal.exit_status or subcommand not in permitted_changes:
+            assert not changes, (line, terminal.output)
+        if terminal.exit_status and line != "deploy --dry-run":
+            advised = set(ADVISED_SUBCOMMAND_PATTERN.findall(terminal.output))
+            assert way_out in advised, (line, terminal.output)
+            assert status != "DELETE_FAILED" or "deploy" not in advised, (line, terminal.output)
+
+
+ARCHIVES = list_release_archives()
+RELEASES = [
+    pytest.param(
+        archive,
+        id=get_archive_version(archive),
+        marks=() if archive == ARCHIVES[0] else pytest.mark.long,
+    )
+    for archive in ARCHIVES
+]
+"""The stored releases. The oldest differs most from today's template, so the others are variants."""
+
+
+@pytest.mark.parametrize("archive", RELEASES)
+def test_each_subcommand_works_on_an_earlier_release_or_refuses_without_a_change(archive: Path) -> None:
+    for line in STACK_LINES:
+        if line in UNSIMULATED_LINES or "--zone" in line:  # The simulated stack cannot change its subnets.
+            continue
+        cluster = stack_kinds.create_released_stack(archive)
+
+        terminal = run(cluster.account, line)
+
+        assert not re.search(rf"of your own|not an etcd cluster|{re.escape(MARK)}", terminal.output), line
+        if terminal.exit_status:
+            assert set(list_changes(cluster.account)) <= {"invoke"}, (line, terminal.output)
+
+
+@pytest.mark.parametrize("line", ["deploy --yes", "deploy --yes ClusterSize=1", "resize 1 --yes"])
+@pytest.mark.parametrize("archive", RELEASES)
+def test_upgrade_and_shrink_of_an_earlier_release_are_not_refused(archive: Path, line: str) -> None:
+    cluster = stack_kinds.create_released_stack(archive, size=2)
+    stack_kinds.add_declared_resources(cluster.stack)
+
+    terminal = run(cluster.account, line)
+
+    assert terminal.exit_status == 0, terminal.output
+    assert cluster.account.list_requests("execute_change_set")
 
 
 @pytest.mark.parametrize("status", STATUSES)
@@ -284,6 +356,36 @@ def test_change_of_a_nested_stack_says_what_to_set_in_the_parent(
     assert yaml.safe_load(properties) == {"Parameters": parameters}
 
 
+def test_replacement_in_a_nested_stack_says_that_the_parent_does_not_undo_it() -> None:
+    output = run(stack_kinds.create_nested_stack().account, "replace --all").output
+    assert "resets AutomaticReplacement. That does not undo the replacement" in output
+    assert "will undo this change" not in output
+
+
+def test_replacement_without_the_stored_markers_says_what_to_set_in_the_parent() -> None:
+    cluster = stack_kinds.create_nested_stack()
+    del cluster.stack.parameters["AutomaticReplacement"]
+    assert "  Parameters:\n    Replace1: green\n" in run(cluster.account, "replace etcd-1").output
+
+
+def test_repair_that_recreates_resources_says_what_to_set_in_the_parent() -> None:
+    cluster = stack_kinds.create_nested_stack()
+    repair = {"Template": "https://bucket.s3.amazonaws.com/template.yaml", "Resources": {}}
+    cluster.stack.template = {**cluster.stack.template, "Metadata": {REPAIR_METADATA_KEY: repair}}
+    cluster.account.responses["update_stack"] = lambda _: cluster.stack.set_status(
+        "UPDATE_IN_PROGRESS", "UPDATE_COMPLETE"
+    )
+    missing = StackResource(cluster.stack.id, "Provider", "AWS::Lambda::Function", "")
+
+    terminal = Terminal()
+    with cluster.account.replace_edges(), terminal.attach():
+        connection = cluster.account.connect()
+        stack = get_stack(connection, "etcd")
+        recreate_resources(connection, stack, [missing], create_console(), {"Replace1": "green"})
+
+    assert "template of platform:\n  Parameters:\n    Replace1: green\n" in terminal.output
+
+
 def test_parameter_that_the_user_has_removed_causes_a_refusal_instead_of_a_traceback() -> None:
     cluster = stack_kinds.create_edited_stack()
     del cluster.stack.parameters["ClusterSize"]
@@ -299,6 +401,66 @@ def test_role_does_not_remove_the_users_resources_from_its_stack(account: FakeAc
 
     assert "administration: Orders (AWS::SNS::Topic)." in run(account, line).error
     assert list_changes(account) == []
+
+
+# --- Advice in prose, and in the reasons of the functions ---
+
+
+def explain(account: FakeAccount, stack: StackRecord, reason: str, options: str = "") -> str:
+    fail_operation(stack, "UPDATE_ROLLBACK_COMPLETE", reason)
+    return run(account, f"why {options}").output
+
+
+@pytest.mark.parametrize("kind", FOREIGN_STACKS)
+def test_reason_advises_a_subcommand_only_if_it_accepts_the_foreign_stack(kind: str) -> None:
+    for line in STACK_LINES:
+        subcommand = shlex.split(line)[0]
+        if subcommand in {"list", "vpc"}:
+            continue
+        account = FakeAccount()
+
+        output = explain(account, FOREIGN_STACKS[kind](account), f"it has failed: run etcd-resize {line}")
+
+        is_marked = f"run {MARK} {line}" in output
+        assert is_marked != (f"run etcd-resize {line}" in output), output
+        assert is_marked == (f"with the mark {MARK} would refuse etcd" in output), output
+
+        error = run(account, line).error
+        if is_marked:
+            assert error, line
+        elif subcommand != "status":  # Some of its views need a function.
+            assert not re.search("of your own, and|not an etcd cluster", error), (line, error)
+
+
+@pytest.mark.parametrize("options", ["", "--stack etcd --region eu-west-1"])
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_reason_advises_a_deployment_only_if_it_would_be_accepted(options: str, *, is_edited: bool) -> None:
+    cluster = stack_kinds.create_edited_stack() if is_edited else stack_kinds.create_project_stack()
+    reason = "it has failed: run etcd-resize deploy --stack etcd first, and then etcd-resize repair"
+
+    output = explain(cluster.account, cluster.stack, reason, options)
+
+    advised = ADVISED_SUBCOMMAND_PATTERN.findall(output)
+    assert "repair" in advised
+    assert ("deploy" in advised) != is_edited
+    assert bool(re.search(r"would refuse etcd, because .*Orders.*sam deploy", output)) == is_edited
+
+
+def test_refusal_of_a_failed_nested_stack_advises_its_parent_instead_of_a_deployment() -> None:
+    cluster = stack_kinds.create_nested_stack()
+    cluster.fail_operation("ROLLBACK_COMPLETE")
+
+    error = run(cluster.account, "resize 2").error
+
+    assert "etcd-resize deploy" not in error
+    assert "nested in platform, which must create it again" in error
+
+
+@pytest.mark.parametrize("advice", ["etcd-resize repair --stack lender", '"etcd-resize repair"'])
+def test_advice_for_another_stack_and_quoted_text_stay_as_they_are(account: FakeAccount, advice: str) -> None:
+    output = explain(account, stack_kinds.add_own_template_stack(account), f"it has failed: see {advice}")
+    assert advice in output
+    assert MARK not in output
 
 
 # --- Failed lookups ---
@@ -339,6 +501,26 @@ def test_other_subcommands_warn_of_an_unreadable_template_and_go_on(line: str) -
         terminal = run(cluster.account, line)
         assert terminal.exit_status == 0, terminal.output
         assert "Skipped: cannot" in terminal.stderr
+
+
+@pytest.mark.parametrize(
+    ("operation", "dependent_line"), [("get_template", "list"), ("list_stack_resources", "repair --yes")]
+)
+def test_failed_lookup_stops_no_subcommand_that_keeps_the_template(
+    operation: str, dependent_line: str
+) -> None:
+    """The ``dependent_line`` needs the operation for its own work, and not to tell whose stack it has."""
+    for line in STACK_LINES:
+        replaces_template = line.startswith(("deploy --yes", "terraform"))
+        if replaces_template or line in {dependent_line, *UNSIMULATED_LINES}:
+            continue
+        cluster = stack_kinds.create_project_stack()
+        cluster.account.responses[operation] = ACCESS_DENIED
+
+        terminal = run(cluster.account, line)
+
+        if terminal.exit_status:
+            assert run(stack_kinds.create_project_stack().account, line).exit_status, (line, terminal.output)
 
 
 @pytest.mark.parametrize("kind", FOREIGN_STACKS)

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable
+from functools import cache
+from pathlib import Path
 from typing import Any
 
+from etcd_resize_cli.cloud.cloudformation.stacks import parse_template_body
 from playground.host.tools import ROOT
+from scripts.interface.files import read_archive_files
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services.stacks import STACK_TYPE, ResourceRecord, StackRecord
 from tests.support.account.services.vpc import NETWORK_PARAMETERS
@@ -15,6 +19,7 @@ from tests.support.checkout.templates import TEMPLATE, load_template
 from tests.support.fakes.recovery.recovery_steps import create_stack
 
 TOPIC_TYPE = "AWS::SNS::Topic"
+PLACEHOLDER_TYPE = "AWS::CloudFormation::WaitConditionHandle"
 PARENT_ID = "arn:aws:cloudformation:eu-west-1:123456789012:stack/platform/1"
 NESTED_NAME = "etcd-Etcd-ABCDEF"
 LENDER_FUNCTION = "arn:aws:lambda:eu-west-1:123456789012:function:lender-etcd-resize"
@@ -41,6 +46,46 @@ def create_nested_stack() -> SimulatedCluster:
     cluster = create_project_stack()
     cluster.stack.details |= {"RootId": PARENT_ID, "ParentId": PARENT_ID}
     return cluster
+
+
+def create_failed_stack(status: str) -> SimulatedCluster:
+    """Return a stack of template.yaml that has lost its functions in a failed creation or deletion."""
+    cluster = create_project_stack()
+    cluster.fail_operation(status)
+    cluster.account.lambda_.functions.clear()
+    return cluster
+
+
+@cache
+def read_released_template(archive: Path) -> dict[str, Any]:
+    """Return the template.yaml of a release."""
+    return parse_template_body(read_archive_files(archive)["template.yaml"])
+
+
+def create_released_stack(archive: Path, size: int = 1) -> SimulatedCluster:
+    """Return a running cluster with the template, the parameters and the outputs of a release.
+
+    Its functions are those of today.
+    """
+    cluster = SimulatedCluster(create_stack(size))
+    cluster.account.refresh_service("cloudformation")
+    template = read_released_template(archive)
+
+    stack = cluster.stack
+    stack.template = template
+    stack.parameters = {
+        name: stack.parameters.get(name, str(definition.get("Default", "")))
+        for name, definition in template["Parameters"].items()
+    }
+    stack.outputs = {name: value for name, value in stack.outputs.items() if name in template["Outputs"]}
+    return cluster
+
+
+def add_declared_resources(stack: StackRecord) -> None:
+    """List all resources of the stack's template. They are placeholders, because the fakes lack most services."""
+    for logical_id, definition in stack.template["Resources"].items():
+        if definition["Type"] != STACK_TYPE:
+            stack.resources.setdefault(logical_id, ResourceRecord(PLACEHOLDER_TYPE, logical_id.lower()))
 
 
 def add_resource(stack: StackRecord, logical_id: str, resource_type: str) -> None:
