@@ -57,6 +57,7 @@ NO_DATA_MESSAGE = (
     " one, or if you have a copy elsewhere, run etcd-resize restore with it."
     f" {EXPIRED_SNAPSHOT_ADVICE}. If there is none at all, run etcd-resize delete, and create the stack again"
 )
+QUORUM_RETURNED_MESSAGE = "the cluster has a quorum again, so nothing was rebuilt: run etcd-resize status"
 
 
 class Recovery:
@@ -152,11 +153,16 @@ class Recovery:
         if has_no_data and not (is_unfinished or self._failed_sources):
             raise CommandError(NO_DATA_MESSAGE)
 
+        # A preview can take minutes, and with --yes, no second look follows it.
+        assessment = self._operations.assess_cluster()
+        if assessment.quorum == Quorum.PRESENT and not (is_unfinished or assessment.report.recovering):
+            raise CommandError(QUORUM_RETURNED_MESSAGE)
+
         summary = _get_certain_summary(preview)
         self._remaining_client_steps = list(client_advice.describe_remaining_client_steps(summary))
         outlook = shown
         if not has_no_data:
-            lines = self._describe_rebuild(shown, summary)
+            lines = self._describe_rebuild(shown, summary, assessment.quorum)
             outlook = self._confirm(lines, shown, partial(self._look_at_repair, is_second_look=True))
 
         request = _add_patroni_terms(self._request, summary)
@@ -218,12 +224,12 @@ class Recovery:
         self._remaining_client_steps = [client_advice.INTERRUPTED_RECOVERY_NOTICE] if is_unfinished else []
         return LostMembers.parse(self._invoke(replace(self._request, lossless=True))["Replace"])
 
-    def _describe_rebuild(self, outlook: Outlook, summary: LeaseSummary | None) -> list[str]:
+    def _describe_rebuild(self, outlook: Outlook, summary: LeaseSummary | None, quorum: Quorum) -> list[str]:
         if self._failed_sources:
             headline = "the repair can use the next source."
         else:
             headline = "no majority of the members comes back."
-        if self._operations.assess_cluster().quorum == Quorum.UNKNOWN:
+        if quorum == Quorum.UNKNOWN:
             headline += " Those that do not answer may still serve clients, and will be stopped."
 
         return [

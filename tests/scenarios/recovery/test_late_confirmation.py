@@ -6,6 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
+from etcd_resize.model.records import State
+from etcd_resize.recovery.preview import RecoveryPreviewer
 from tests.support.account.late_answers import OUTDATED, confirm_late, read_late_refusal
 from tests.support.account.terminal import create_late_terminal
 from tests.support.fakes.recovery.recovery_stacks import request_recovery
@@ -150,3 +152,23 @@ def test_repair_does_not_take_the_lock_from_an_update_that_has_begun() -> None:
 
     assert OUTDATED in cluster.account.run("etcd-resize repair", terminal).error
     assert world.state.lock == lock
+
+
+def test_repair_with_yes_leaves_a_cluster_alone_that_returns_during_the_preview(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = situations.break_hosts(situations.create_healthy_stack(), 1, 2, 3, is_disk_full=True)
+    build_reply = RecoveryPreviewer.build_reply
+
+    def preview_and_bring_cluster_back(previewer: RecoveryPreviewer, state: State) -> object:
+        reply = build_reply(previewer, state)
+        assert situations.break_hosts(world, 1, 2, 3, is_disk_full=False).write()
+        return reply
+
+    monkeypatch.setattr(RecoveryPreviewer, "build_reply", preview_and_bring_cluster_back)
+    cluster_id = world.etcd.cluster_id
+
+    SweptCluster(world).account.run("etcd-resize repair --yes --give-up etcd-1,etcd-2,etcd-3")
+
+    assert world.etcd.cluster_id == cluster_id
+    assert len(world.list_serving_hosts()) == 3
