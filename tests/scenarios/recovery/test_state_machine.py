@@ -1,11 +1,12 @@
-"""Test random sequences of outages, repairs, restores, interruptions, revocations, resizes and pauses.
+"""Test random sequences of outages, repairs, restores, interruptions, surprises, revocations, resizes and pauses.
 
 The real command and the real functions run against a simulated stack.
 After each sequence, a user follows the advice of ``etcd-resize status`` until the cluster is healthy, and the checks of
 ``epilogue`` run. Throughout:
 
 - There are never two clusters. ``SimulatedStack.synchronize`` checks this after every change.
-- An acknowledged write is lost only after a confirmation that said so.
+- Each acknowledged write is served or saved, as ``WriteLedger`` checks. Clients write whenever there is a quorum.
+- A write is no longer served only after a confirmation that said so.
 - A repair falls back to a snapshot only if no instance has newer, intact data that the user has not given up.
 - A revoked client stays out after ``repair`` has exited with 0.
 - The advice ends within four commands.
@@ -14,9 +15,10 @@ After each sequence, a user follows the advice of ``etcd-resize status`` until t
 from __future__ import annotations
 
 import itertools
+import math
 import re
 from collections.abc import Callable, Collection
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from unittest.mock import patch
 
@@ -39,6 +41,7 @@ from tests.support.account.fake_account import FakeAccount
 from tests.support.account.terminal import create_terminal
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
 from tests.support.fakes.durations import Durations, draw_durations
+from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.recovery.simulated_recovery import (
     DAMAGED_DATA_OUTPUT,
     DELETED_ALARM,
@@ -46,6 +49,7 @@ from tests.support.fakes.recovery.simulated_recovery import (
     SimulatedStack,
     build_member_stack,
 )
+from tests.support.fakes.recovery.write_ledger import WriteLedger
 from tests.support.fakes.speedups import poll_rarely
 from tests.support.fakes.stacks.ageing import ORIGIN_URI, AgeingBucket, AgeingInstances, pass_days
 from tests.support.fakes.stacks.certificates import invoke_action
@@ -81,10 +85,32 @@ INTERRUPTIONS = RANDOMS.map(
 )
 
 
+@dataclass(frozen=True)
+class Surprise:
+    """What happens to one member during a command."""
+
+    event: str
+    """A ``Mishap``, or what happens during the first question: one of ``FAULTS``, a cure, or a colleague's repair."""
+    number: int
+    skip: int
+    times: float
+
+
+SURPRISES = RANDOMS.map(
+    lambda random: Surprise(
+        random.choice((*Mishap, *Mishap, *FAULTS, "cure", "cure", "other repair", "other repair")),
+        random.randint(1, MAX_CLUSTER_SIZE),
+        random.choice((0, 0, random.randrange(15))),
+        random.choice((1, 2, math.inf)),
+    )
+)
+
+
 class RecoveryStateMachine(RuleBasedStateMachine):
     """A stack with TLS, whose members lose their quorum or their data."""
 
     world: SimulatedStack
+    ledger: WriteLedger
 
     def __init__(self) -> None:
         super().__init__()
@@ -132,7 +158,9 @@ class RecoveryStateMachine(RuleBasedStateMachine):
             self.transcript.append(repr(durations))
             self.world.set_durations(durations)
             self.world.enforce_lambda_limit()
+        self.ledger = WriteLedger(self.world)
         self.write_around_a_snapshot(is_damaged=False)
+        self.world.has_busy_clients = True
 
     def record_snapshot(self, uri: str, content: bytes) -> None:
         """Record the data of a snapshot that a function has taken, from an uploaded database or from the cluster."""
@@ -140,6 +168,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         database = files.get(content.decode("latin-1").rpartition("/")[2]) or self.world.read_database()
         assert database
         files[uri.rpartition("/")[2]] = database
+        if database.is_damaged:  # Like an old agent, the simulated one does not report why etcd fails.
+            self.ledger.excuse_unnoticed_damage(database)
         if self.acknowledged_writes - database.writes:
             self.accepted_loss_by_snapshot[uri] = self.accepted_loss_after
 
@@ -151,7 +181,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
     def pause(self, days: int) -> None:
         """Let days pass, and run the last snapshot, defragmentation and renewal of that time."""
         self.transcript.append(f"pause for {days} days")
-        pass_days(self.world, days, PARAMETERS)
+        with self.ledger.excuse_destruction():  # Snapshots expire.
+            pass_days(self.world, days, PARAMETERS)
         run_schedule(self.world, "upkeep", PARAMETERS)
         run_schedule(self.world, "renewal", PARAMETERS)
 
@@ -226,12 +257,13 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         host.has_crashed |= fault == "crash"
         host.is_firewalled |= fault == "firewall"
         host.is_disk_full |= fault == "fill disk"
-        if fault == "damage" and host.database.cluster_id:
-            host.database = replace(host.database, is_damaged=True)
         if fault == "stop":
             world.set_power(instance, is_powered=False)
-        if fault in {"terminate", "delete stack"}:
-            world.destroy(instance)
+        with self.ledger.excuse_destruction():
+            if fault == "damage" and host.database.cluster_id:
+                host.database = replace(host.database, is_damaged=True)
+            if fault in {"terminate", "delete stack"}:
+                world.destroy(instance)
         if fault == "delete stack":
             world.deleted_resources.append(build_member_stack(number))
         world.synchronize()
@@ -254,6 +286,39 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         error = self.run_command("etcd-resize repair", interruption)
         if gives_up and (names := find_members_to_give_up(error)):
             self.run_command(f"etcd-resize repair --give-up {','.join(names)}", interruption)
+
+    @rule(outage=OUTAGES, surprise=SURPRISES, restores=st.booleans())
+    def cause_outage_and_meet_a_surprise(self, outage: Outage, surprise: Surprise, *, restores: bool) -> None:
+        """Run a repair or a restore, and then the command that its refusal prints. Both meet the surprise."""
+        self.cause_outage(outage)
+        snapshots = self.world.bucket.snapshots
+        line = f"etcd-resize restore {snapshots[0]}" if restores and snapshots else "etcd-resize repair"
+        error = self.run_command_with_surprise(line, surprise)
+        if match := re.search(r"run (etcd-resize .*--give-up .*)$", error, re.MULTILINE):
+            self.run_command_with_surprise(match[1], surprise)
+
+    def run_command_with_surprise(self, line: str, surprise: Surprise) -> str:
+        self.transcript.append(repr(surprise))
+        number = min(surprise.number, len(self.members))
+        if not isinstance(surprise.event, Mishap):
+            return self.run_command(line, before_answer=lambda: self.change_world(surprise.event, number))
+
+        instance = get_entry_instance(self.members[number - 1])
+        self.world.mishaps.add(surprise.event, instance, skip=surprise.skip, times=surprise.times)
+        error = self.run_command(line)
+        self.world.mishaps.clear()
+        return error
+
+    def change_world(self, event: str, number: int) -> None:
+        """Change the world while a question waits for its answer."""
+        if event == "cure":
+            self.fix_disks_and_firewalls()
+        elif event == "other repair":
+            self.run_command("etcd-resize repair")
+        else:
+            self.break_member(number, event)
+        self.world.clock.sleep(60)
+        self.ledger.withdraw_consent_for_returned_members()
 
     @rule(outage=OUTAGES)
     def cause_outage_and_fail_to_repair(self, outage: Outage) -> None:
@@ -281,18 +346,28 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         *,
         confirms: bool = True,
         account: FakeAccount | None = None,
+        before_answer: Callable[[], None] | None = None,
     ) -> str:
         """Run a command line, and return its error message, if any. A given ``account`` remembers the command."""
         account = account or DamagedCluster(self.world).account
-        terminal = create_terminal(
-            lambda prompt: confirms and self.accept_prompt(prompt, find_members_to_give_up(line))
-        )
+        pending_changes = [before_answer] if before_answer else []
+
+        def answer(prompt: str) -> bool:
+            is_accepted = confirms and self.accept_prompt(prompt, find_members_to_give_up(line))
+            if pending_changes:
+                accepted_loss_after = self.accepted_loss_after
+                pending_changes.pop()()
+                self.accepted_loss_after = min(self.accepted_loss_after, accepted_loss_after)
+            return is_accepted
+
+        terminal = create_terminal(answer)
         self.transcript.append(f"$ {line}")
         self.world.before_side_effect = (
             self.build_interruption(*interruption) if interruption else lambda: None
         )
         try:
-            error = account.run(line, terminal).error
+            with self.ledger.watch_command(line, terminal):
+                error = account.run(line, terminal).error
         except Killed:
             error = "killed"
             self.world.delete_obsolete_members(
@@ -305,6 +380,7 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         finally:
             self.world.before_side_effect = lambda: None
             self.transcript.append(terminal.output)
+        self.ledger.check()
         if line.startswith("etcd-resize repair") and terminal.exit_status == 0:
             self.assert_revoked_clients_stay_out()
         self.world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
@@ -362,6 +438,7 @@ class RecoveryStateMachine(RuleBasedStateMachine):
 
     @invariant()
     def assert_only_confirmed_writes_are_lost(self) -> None:
+        self.ledger.check()
         if (database := self.world.read_database()) is None:
             return
         lost_writes = self.acknowledged_writes - database.writes
@@ -398,6 +475,7 @@ class RecoveryStateMachine(RuleBasedStateMachine):
     def run_epilogue(self, loss: TotalLoss) -> None:
         world = self.world
         self.transcript.append(f"a month later: {loss}")
+        world.has_busy_clients = False
         epilogue.check_scheduled_work_after_a_month(world, PARAMETERS)
         for instance in [*world.hosts]:
             world.destroy(instance)
@@ -512,7 +590,7 @@ def test_last_snapshots_undo_and_redo_an_interrupted_restore() -> None:
         machine.restore_snapshot(None, index, can_stage=True)
         database = machine.world.read_database()
         assert database
-        assert database.writes == writes
+        assert database.writes & {first_write, last_write} == writes
         machine.assert_only_confirmed_writes_are_lost()
 
 

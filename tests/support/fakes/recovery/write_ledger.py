@@ -61,6 +61,10 @@ class WriteLedger:
         yield
         self._waived |= kept_before - self._collect_kept_writes(self._given_up)
 
+    def excuse_unnoticed_damage(self, database: Database) -> None:
+        """Excuse the writes of a last snapshot whose member has not shown that its database is damaged."""
+        self._waived |= database.writes
+
     @contextmanager
     def watch_command(self, line: str, terminal: Terminal) -> Iterator[None]:
         """Apply the options of a command line that runs in this block. They last until its recovery has finished."""
