@@ -18,12 +18,6 @@ class Exemption:
 
 EXEMPTIONS: tuple[Exemption, ...] = (
     Exemption(
-        "^repair-(two-survivors|stopped-survivor)",
-        r"for-(good|a-minute): \S+\(etcd-5\) in .*read_revision",
-        "further step: terminate etcd-5",
-        "A member whose etcd reports that it is no newer blocks nothing. If its agent cannot be asked, it is replaced.",
-    ),
-    Exemption(
         "^(repair|restore)-.*survivor",
         "",
         "further step: power off",

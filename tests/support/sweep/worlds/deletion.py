@@ -190,6 +190,10 @@ WORLDS = (
     *_define_worlds("stopped-survivor", situations.stop_newest_survivor, holds_back=True),
     *_define_worlds("hidden-members", _hide_unprotected_members, holds_back=True),
     *_define_worlds("split-member", _leave_split_member_without_quorum),
+    *_define_worlds(
+        "stopped-split-member", partial(situations.split_member_off, is_stopped=True), holds_back=True
+    ),
+    *_define_worlds("split-member-with-quorum", situations.split_member_off, fails_aws_calls=False),
     *_define_worlds("rejected-login", _lock_functions_out, holds_back=True),
     *_define_worlds("foreign-voter", _add_foreign_voter, holds_back=True),
     *_define_worlds("joined-cluster", _crash_member_of_joined_cluster, holds_back=True),
