@@ -138,6 +138,7 @@ def test_deploy_merges_the_command_line_into_the_settings_of_the_file(
         raise CommandError(changer.command_line.format_with_parameters({"ClusterSize": "3"}))
 
     monkeypatch.setattr("etcd_resize_cli.deployment.checks.release_change.find_stack", lambda *_: None)
+    monkeypatch.setattr("etcd_resize_cli.deployment.change_sets.describe_stack", lambda *_: None)
     monkeypatch.setattr(service_roles, "choose_service_role_and_prepare_stack", refuse)
     _, _, corrected = run("deploy --config-env prod VolumeSize=40 --tag team=core")
     run(corrected.removeprefix("etcd-resize "))
