@@ -11,6 +11,7 @@ import pytest
 from rich.console import Console
 
 from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.records import State
 from etcd_resize.model.recovery.preview import RecoveryPreview
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
@@ -117,8 +118,9 @@ def make_recovery(
     monkeypatch.setattr(operations, "fetch_health_report", lambda: parse_report({}))
     monkeypatch.setattr(operations, "describe_snapshot", lambda uri: uri)
     monkeypatch.setattr(operations, "copy_snapshot_for_restore", lambda uri: uri)
-    monkeypatch.setattr(Recovery, "_stop_instances_that_cannot_take_part", stop)
-    monkeypatch.setattr(Recovery, "_accept_unstopped_instances", lambda *_: None)
+    monkeypatch.setattr(operations, "read_state", State)
+    monkeypatch.setattr(operations.instances, "list_instances", lambda *_: [])
+    monkeypatch.setattr(Recovery, "_stop_old_cluster", stop)
     return Recovery(operations), output, stop
 
 
