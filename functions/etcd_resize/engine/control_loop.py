@@ -39,6 +39,7 @@ from etcd_resize.model.plan import (
     TakeSnapshot,
     UnprotectInstance,
     Wait,
+    WaitCause,
     WaitUntilStable,
 )
 from etcd_resize.planning.health.startup import START_GRACE_SECONDS
@@ -104,7 +105,7 @@ class ControlLoop:
     """The last wait that ``explain_start`` has returned, and the time of that."""
     _attempts: dict[tuple[type, int], _Attempts] = field(default_factory=lambda: defaultdict(_Attempts))
     """The attempts so far, by the type of the step and the ID of its member."""
-    _wait_cause: str = ""
+    _wait_key: tuple[WaitCause, int] | None = None
     _waiting_since: float = 0.0
     _wait_logged_at: float = 0.0
     _healthy_since: float | None = None
@@ -215,7 +216,7 @@ class ControlLoop:
             return
         self.handlers[type(step)](step)
         if not (isinstance(step, JoinCommand) and step.sent_early):
-            self._wait_cause = ""
+            self._wait_key = None
         self.progress = _advance_progress(step, self.progress)
         if not self.progress.healthy_for:
             self._healthy_since = None
@@ -223,7 +224,7 @@ class ControlLoop:
     def _track_healthy_time_and_sleep(self) -> None:
         """Update how long the members have been healthy without interruption, and sleep for one poll interval."""
         now = self.clock.monotonic()
-        self._wait_cause = ""
+        self._wait_key = None
         if self._healthy_since is None:
             self._healthy_since = now
         self.progress = replace(self.progress, healthy_for=now - self._healthy_since)
@@ -241,9 +242,16 @@ class ControlLoop:
         if wait.restarts_stabilization:
             self._healthy_since = None
             self.progress = replace(self.progress, healthy_for=0.0)
-        if wait.cause != self._wait_cause:
-            self._wait_cause, self._waiting_since = wait.cause, now
-        self.progress = replace(self.progress, waited_for=wait.cause, waited=now - self._waiting_since)
+        key = wait.cause, wait.member_id
+        if key != self._wait_key:
+            self._wait_key = key
+            self._waiting_since = now
+        self.progress = replace(
+            self.progress,
+            waited_for=wait.cause,
+            waited_for_member=wait.member_id,
+            waited=now - self._waiting_since,
+        )
         wait = self._extend_wait_if_starting(wait, now)
         if now - self._waiting_since >= wait.timeout:
             raise GaveUp(
@@ -335,7 +343,7 @@ def _advance_progress(step: Step, progress: Progress) -> Progress:  # noqa: C901
                 "accepted_commands": progress.accepted_commands | {step},
                 "joined": progress.joined or step.state == "new",
             }
-            changes |= {"waited_for": "", "waited": 0.0}
+            changes |= {"waited_for": None, "waited": 0.0}
         case StartEtcd():
             changes = {"started": progress.started | {step}}
         case Promote() | RestartMember():
@@ -348,7 +356,7 @@ def _advance_progress(step: Step, progress: Progress) -> Progress:  # noqa: C901
                 "disarmed": False,
                 "accepted_commands": frozenset(),
                 "started": frozenset(),
-                "waited_for": "",
+                "waited_for": None,
                 "waited": 0.0,
                 "unstarted": (*progress.unstarted, *unstarted),
             }

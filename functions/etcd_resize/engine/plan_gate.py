@@ -15,12 +15,22 @@ from etcd_resize.errors import Retryable, before_disruption
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.gate import Gate, LockHeld
 from etcd_resize.model.membership import ClusterView, Identity
-from etcd_resize.model.plan import Defragment, Drain, MoveLeader, Plan, Refuse, RemoveMember, Step, Wait
+from etcd_resize.model.plan import (
+    Defragment,
+    Drain,
+    MoveLeader,
+    Plan,
+    Refuse,
+    RemoveMember,
+    Step,
+    Wait,
+    WaitCause,
+)
 from etcd_resize.planning.disruptions import Disruption, find_disruption
 from etcd_resize.planning.health.links import add_agent_reports, build_peer_links, map_metrics_to_hosts
 from etcd_resize.planning.rules import can_drain_beside_other_stack, plan_wait_if_unsafe, plan_wait_until_safe
 
-LOCK_WAIT_CAUSE = "lock"
+LOCK_WAIT_CAUSE: WaitCause = "lock"
 
 
 class PlanGate:

@@ -19,7 +19,15 @@ from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck
 from etcd_resize.maintenance.report.warnings import describe_scheduled_stop
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
+from etcd_resize.model.plan import (
+    RebootInstance,
+    ReplaceAllMembers,
+    ReplaceMember,
+    StartInstance,
+    Step,
+    Wait,
+    WaitCause,
+)
 from etcd_resize.planning.disruptions import find_disruption
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.replacement.healing import (
@@ -64,7 +72,8 @@ def _run_automatic_action_if_safe(
         )
     if report.view is None:
         return AutomationStatus(Wait("nobody", "no member answers, so nothing is done automatically"))
-    for topic, cause in ((Topic.SNAPSHOT, "snapshot"), (Topic.HISTORY, "history")):
+    causes: dict[Topic, WaitCause] = {Topic.SNAPSHOT: "snapshot", Topic.HISTORY: "history"}
+    for topic, cause in causes.items():
         if topic in report.observed.unknown:
             reason = f"{topic} is unknown, so nothing is done automatically"
             return AutomationStatus(Wait(cause, reason), alarm=alarm)

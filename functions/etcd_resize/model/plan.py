@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import ClassVar, Protocol
+from typing import ClassVar, Literal, Protocol
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.membership import DesiredMember, Identity, Member, strip_member_ids
@@ -48,11 +48,26 @@ class Step:
         return self.text.format_map(vars(self))
 
 
+WaitCause = Literal[
+    # Any plan
+    "lock", "retry", "silence", "transfer",
+    # A resize
+    "caches", "data", "dead", "instances", "learner", "no quorum", "not serving", "probation", "probe", "propagation",
+    "start", "starting", "unhealthy", "unreachable", "unstarted", "weak",
+    # A recovery, or another command to an agent
+    "patroni", "replay", "rest", "resume", "silent", "stage", "upload",
+    # The automatic replacement of members
+    "another", "busy", "cluster", "diverged", "healing", "history", "hour", "key", "nobody", "others", "outage",
+    "recovery", "snapshot", "stack", "tried", "unclear", "upgrade", "zone",
+]  # fmt: skip
+"""What a plan can wait for."""
+
+
 @dataclass(frozen=True)
 class Wait(Step):
     """Wait, and then observe the cluster again."""
 
-    cause: str
+    cause: WaitCause
     """The key that identifies what is being waited for. The timeout restarts when the cause changes."""
     reason: str
     timeout: float = float("inf")
@@ -68,6 +83,8 @@ class Wait(Step):
     restart it, or the two would alternate, and the wait would never time out."""
     extends_for_starts: bool = False
     """Whether the wait outlasts its timeout while a member is still starting."""
+    member_id: int = 0
+    """The member that is awaited, if the timeout also restarts for each member."""
     text = "wait: {reason}"
 
 

@@ -547,11 +547,11 @@ def _delay_promotion_if_v2_api_may_crash_learner(
     etcd 3.6 has no v2 API. A v2 request from the older members can crash a learner that has already responded, and
     etcd would still allow its promotion. The learner must therefore stay healthy for ``v2_api.PROBATION_SECONDS``.
     """
-    cause = f"probation {learner.id}"
-    passed = progress.waited_for == cause and progress.waited >= v2_api.PROBATION_SECONDS
+    is_on_probation = progress.waited_for == "probation" and progress.waited_for_member == learner.id
+    passed = is_on_probation and progress.waited >= v2_api.PROBATION_SECONDS
     if passed or not v2_api.is_removed_by_upgrade(view.version, learner.health.version):
         return None
-    return Wait(cause, f"{learner.label} must be healthy before it votes")
+    return Wait("probation", f"{learner.label} must be healthy before it votes", member_id=learner.id)
 
 
 def _plan_step_for_unready_learner(

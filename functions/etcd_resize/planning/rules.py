@@ -34,6 +34,7 @@ from etcd_resize.model.plan import (
     Refuse,
     StartEtcd,
     Wait,
+    WaitCause,
     format_replacement_remedy,
 )
 from etcd_resize.planning.health.assessment import (
@@ -86,8 +87,10 @@ class Progress:
     """Whether the NOSPACE alarm has been disarmed, and no member has left since."""
     healthy_for: float = 0.0
     """The number of seconds for which all members have been continuously healthy."""
-    waited_for: str = ""
+    waited_for: WaitCause | None = None
     """The cause of the current wait."""
+    waited_for_member: int = 0
+    """The ``member_id`` of the current wait."""
     waited: float = 0.0
     """The number of seconds for which ``waited_for`` has been the only cause of waiting."""
 

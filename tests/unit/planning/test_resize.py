@@ -769,8 +769,16 @@ def test_learner_of_3_6_is_promoted_among_older_members_only_after_probation() -
     """The leader's next v2 API request could crash the new voter, costing a single-member cluster its quorum."""
     learner = build_member(2, learner=True)
     view = build_view(build_member(1), replace(learner, health=replace(learner.health, version="3.6.17")))
-    goal, waited = build_goal(1, 2, added=2), Progress(waited_for="probation 2", waited=PROBATION_SECONDS)
-    for early in (NO_PROGRESS, replace(waited, waited=0.5), replace(waited, waited_for="not serving")):
+    goal, waited = (
+        build_goal(1, 2, added=2),
+        Progress(waited_for="probation", waited_for_member=2, waited=PROBATION_SECONDS),
+    )
+    for early in (
+        NO_PROGRESS,
+        replace(waited, waited=0.5),
+        replace(waited, waited_for="not serving"),
+        replace(waited, waited_for_member=3),
+    ):
         assert plan_steps(goal, view, early) == ["wait: m2 (2) must be healthy before it votes"]
     assert (
         plan_steps(goal, view, waited)

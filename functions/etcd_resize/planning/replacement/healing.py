@@ -22,6 +22,7 @@ from etcd_resize.model.plan import (
     StartInstance,
     Step,
     Wait,
+    WaitCause,
 )
 from etcd_resize.model.replacement import Outage, Outages
 from etcd_resize.planning.health.assessment import Assessment
@@ -51,7 +52,7 @@ MAX_OBSERVATION_GAP_SECONDS = 300.0
 recovered in between."""
 CAPACITY_RETRY_SECONDS = 300.0
 """How long healing waits before it repeats a start for which EC2 had no capacity."""
-FAILED_ZONE_CAUSE = "zone"
+FAILED_ZONE_CAUSE: WaitCause = "zone"
 """The cause of a wait for a zone that has an outage or no capacity."""
 
 

@@ -10,9 +10,10 @@ from etcd_resize.model.aws.stack_status import Phase
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.plan import (
     Wait,
+    WaitCause,
 )
 
-DIVERGED_CAUSE = "diverged"
+DIVERGED_CAUSE: WaitCause = "diverged"
 """The cause of a wait for a decision about the data of diverged members."""
 WAIT_FOR_KEY = Wait(
     "key", "the test upload with SnapshotKeyArn has not succeeded, so no member is replaced automatically"
