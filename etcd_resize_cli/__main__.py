@@ -209,7 +209,8 @@ def _run_command_and_report_errors(
             options = selection.resolve_global_options(options, needs_stack=spec.needs_stack)
         vars(arguments).update(options.target)
         _install_output_filters(arguments, output_context)
-        account, name = Account(options.region, options.profile), _get_stack_name(options)
+        account = Account(options.region, options.profile)
+        name = _get_stack_name(options)
         output_context.enter_context(mark_unavailable_advice(account, name, arguments))
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
             if spec.needs_stack:

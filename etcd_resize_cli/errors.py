@@ -13,7 +13,8 @@ class CommandError(Exception):
 
     def __init__(self, text: str, kind: ProblemKind = "refused", command: str = "") -> None:
         super().__init__(text)
-        self.kind, self.command = kind, command
+        self.kind = kind
+        self.command = command
 
 
 class UpdateError(CommandError):

@@ -19,7 +19,7 @@ def format_table(rows: Sequence[Sequence[str]], *, right_aligned: Collection[int
     If standard output is a terminal that is too narrow, the columns that do not fit form another table below, which
     repeats the first column. If even two cells do not fit, each gets its own line.
     """
-    rows = [[*map(escape_text, row)] for row in rows]
+    rows = [list(map(escape_text, row)) for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     limit = get_terminal_width(sys.stdout) or sys.maxsize
     lines: list[str] = []

@@ -20,7 +20,8 @@ from rich.theme import Theme
 
 NO_BREAK_SPACE = "\N{NO-BREAK SPACE}"
 BULLET = "• "
-CODE_BLOCK_START, CODE_BLOCK_END = "┌───", "└───"
+CODE_BLOCK_START = "┌───"
+CODE_BLOCK_END = "└───"
 HEADING_RULES = {"h1": "═", "h2": "─"}
 """The characters that underline the main headings, so that these also stand out in a terminal without styles."""
 THEME = Theme(
@@ -82,7 +83,7 @@ def _lay_out_blocks(
             case markdown.Paragraph():
                 yield from _wrap_text(block.text, console.width, indentation, "" if index else marker)
             case markdown.Heading():
-                lines = [*_wrap_text(Text(block.text.plain, style="bold"), console.width)]
+                lines = list(_wrap_text(Text(block.text.plain, style="bold"), console.width))
                 yield from lines
                 if rule := HEADING_RULES.get(block.tag):
                     yield Text(rule * max(map(len, lines)))

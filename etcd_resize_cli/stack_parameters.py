@@ -34,7 +34,8 @@ class _TextParameter:
     """
 
     def __init__(self, name: str, default: str = "") -> None:
-        self._name, self._default = name, default
+        self._name = name
+        self._default = default
 
     def __get__(self, parameters: StackParameters, _: type) -> str:
         return parameters.get(self._name, self._default).strip()
@@ -121,7 +122,7 @@ class StackParameters(Mapping[str, str]):
     @property
     def member_names(self) -> list[str]:
         """Return the names of the stack's members in the order of their numbers, or none if the size is unknown."""
-        return [*map(self.format_member_name, range(1, self.size + 1))] if self.has_size else []
+        return list(map(self.format_member_name, range(1, self.size + 1))) if self.has_size else []
 
     @property
     def has_tls(self) -> bool:
@@ -217,9 +218,7 @@ class StackParameters(Mapping[str, str]):
 
         These are the member's entry in ``Members``, its parameter ``Replace<number>``, and its subnet.
         """
-        markers, subnets = (
-            self.get("Members", DEFAULT_MARKER).split(","),
-            self.get("SubnetIds", "").split(","),
-        )
+        markers = self.get("Members", DEFAULT_MARKER).split(",")
+        subnets = self.get("SubnetIds", "").split(",")
         requested = markers[(number - 1) % len(markers)], self.get(f"Replace{number}", DEFAULT_MARKER)
         return *requested, subnets[(number - 1) % len(subnets)].strip()

@@ -15,7 +15,8 @@ class FilteredStream:
     """A text stream that changes each written text, and otherwise behaves like the stream that it wraps."""
 
     def __init__(self, stream: TextIO, rewrite: Callable[[str], str]) -> None:
-        self.stream, self.rewrite = stream, rewrite
+        self.stream = stream
+        self.rewrite = rewrite
 
     def write(self, text: str) -> int:
         """Write the changed text, and report the original one as written."""

@@ -54,7 +54,9 @@ def wrap_text(text: str, width: int | None) -> str:
     """
     if width is None:
         return text
-    pieces, column, indentation = [], 0, ""
+    pieces = []
+    column = 0
+    indentation = ""
     for match in _UNBREAKABLE_PATTERN.finditer(text):
         piece, visible = match[0], re.sub(_CONTROL_SEQUENCE, "", match[0])
         is_too_long = column + len(visible.partition("\n")[0]) > width

@@ -40,7 +40,9 @@ class Application:
     """An application that connects to a stack's cluster with its own client certificate."""
 
     def __init__(self, account: Account, stack: Stack, name: str) -> None:
-        self.account, self.stack, self.name = account, stack, name
+        self.account = account
+        self.stack = stack
+        self.name = name
 
     def list_certificates(self) -> list[operations.ListedCertificate]:
         """Return the certificates of all clients of the stack."""
@@ -172,10 +174,8 @@ def issue_certificate_and_print_settings(
     name = application.name
     endpoints = get_endpoints_and_warn_about_addresses(application.stack)
     check_response = application.dry_run_certificate_issuance(action, kubernetes=kubernetes)
-    store, kubernetes = (
-        application.choose_certificate_store(folder, secret or check_response["Secret"]),
-        check_response["Kubernetes"],
-    )
+    store = application.choose_certificate_store(folder, secret or check_response["Secret"])
+    kubernetes = check_response["Kubernetes"]
     with store.reserve(application.describe_private_key_conflict):
         notes = [application.issue_and_store_certificate(action, store, kubernetes=kubernetes)]
     if action == "renew" and name != SHARED_CLIENT_NAME:
@@ -226,7 +226,7 @@ def print_certificates(certificates: list[operations.ListedCertificate], *, as_j
     """Print the certificates as a table or as JSON, sorted by the names of their clients."""
     sorted_certificates = sorted(certificates, key=lambda certificate: certificate.name)
     if as_json:
-        print(json.dumps([*map(to_dict, sorted_certificates)], indent=2))
+        print(json.dumps(list(map(to_dict, sorted_certificates)), indent=2))
         return
     rows = [("client", "state", "expires", "authority", "serial", "")]
     for certificate in sorted_certificates:
@@ -234,7 +234,8 @@ def print_certificates(certificates: list[operations.ListedCertificate], *, as_j
             "Kubernetes" * certificate.kubernetes,
             certificate.secret and f"secret {certificate.secret}",
         )
-        expiry_date, signer = format_date(certificate.expires), str(certificate.authorities[0])
+        expiry_date = format_date(certificate.expires)
+        signer = str(certificate.authorities[0])
         rows.append(
             (
                 certificate.name,
@@ -254,7 +255,8 @@ def revoke_certificates(application: Application, *, only_old: bool, disconnect:
     With ``only_old``, the newest certificate stays valid. With ``disconnect``, the members restart one at a time,
     which closes the open connections. Raise CommandError if the revocation has not taken effect on all members.
     """
-    name, console = application.name, create_console(stderr=True)
+    name = application.name
+    console = create_console(stderr=True)
     request = operations.RevokeCertificates(
         application.stack.state_prefix, name, old=only_old, disconnects=disconnect
     )

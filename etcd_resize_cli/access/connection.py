@@ -129,14 +129,10 @@ def _choose_certificate_folder(
     ``NAME@ACCOUNT`` for the others. Releases up to 0.5 did not record the account in the folder. For such a folder,
     ``is_ca_of_stack`` decides from the content of ``ca.pem``.
     """
-    default_folder, account_folder = (
-        get_config_folder(account, stack.name),
-        get_config_folder(account, f"{stack.name}@{_get_stack_account_id(stack)}"),
-    )
-    owner_file, ca_file = (
-        default_folder / OWNER_FILE_NAME,
-        default_folder / BUNDLE_FILE_NAMES["ETCDCTL_CACERT"],
-    )
+    default_folder = get_config_folder(account, stack.name)
+    account_folder = get_config_folder(account, f"{stack.name}@{_get_stack_account_id(stack)}")
+    owner_file = default_folder / OWNER_FILE_NAME
+    ca_file = default_folder / BUNDLE_FILE_NAMES["ETCDCTL_CACERT"]
     if account_folder.exists():
         return account_folder
     if owner_file.exists():
@@ -158,7 +154,8 @@ def is_current_or_former_ca(account: Account, stack: Stack, authorities: bytes) 
     The earlier bundles are the S3 object versions of ``ca.pem``. Return False if the user may not read the
     versions.
     """
-    s3, location = account.client("s3"), _get_bundle_file_location(stack, BUNDLE_FILE_NAMES["ETCDCTL_CACERT"])
+    s3 = account.client("s3")
+    location = _get_bundle_file_location(stack, BUNDLE_FILE_NAMES["ETCDCTL_CACERT"])
 
     def matches_stored_bundle(**version: str) -> bool:
         stored = s3.get_object(**location, **version)["Body"].read()

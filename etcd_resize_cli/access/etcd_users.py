@@ -59,7 +59,9 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
     """Add a user with a random password. Print its Patroni settings to stdout, and all notes to stderr."""
     if user.folder and not user.has_certificate:
         raise CommandError("--folder is for the files of a certificate: add --certificate")
-    name, password, folder = user.name, secrets.token_hex(24), bundles.DEFAULT_INSTALL_PATH
+    name = user.name
+    password = secrets.token_hex(24)
+    folder = bundles.DEFAULT_INSTALL_PATH
     if user.has_certificate:
         notes, folder = _add_user_with_certificate(account, stack, user, password)
     else:
@@ -156,7 +158,7 @@ def remove_user(account: Account, stack: Stack, name: str) -> None:
 def print_users(account: Account, stack: Stack) -> None:
     """Print the users with their permissions to stdout, and all notes to stderr."""
     response = send_request(account, stack, operations.ListUsers())
-    print(*formatting.format_table([*response["Users"].items()]), sep="\n")
+    print(*formatting.format_table(list(response["Users"].items())), sep="\n")
     notes = [
         _format_unreadable_prefixes_warning(response),
         AUTH_DISABLED_NOTICE if response["Authentication"] == "disabled" else "",

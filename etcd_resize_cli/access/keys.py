@@ -13,10 +13,13 @@ from dataclasses import dataclass
 
 from etcd_resize.model.formats import der
 
-CA_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.pem", "client.pem", "client-key.pem"
+CA_FILE = "ca.pem"
+CERTIFICATE_FILE = "client.pem"
+KEY_FILE = "client-key.pem"
 
 _PEM_BLOCK_PATTERN = re.compile(r"-----BEGIN ([A-Z ]+)-----([^-]+)-----END \1-----")
-_ORGANIZATION, _COMMON_NAME = b"\x55\x04\x0a", b"\x55\x04\x03"
+_ORGANIZATION = b"\x55\x04\x0a"
+_COMMON_NAME = b"\x55\x04\x03"
 _SHARED_SUBJECTS = ([(_ORGANIZATION, b"client")], [(_COMMON_NAME, b"client")])
 """The subject of the shared bundle is ``O=client``. Up to release 0.4, it was ``CN=client``."""
 

@@ -23,7 +23,8 @@ CLAIM_KEY = "claim"
 """The key of a random token, which distinguishes two commands for the same owner until the files are stored."""
 EMPTY_VALUE = "{}"
 """The value that releases a claim. A secret that has had a value can never be without one again."""
-NOT_FOUND_CODE, ALREADY_EXISTS_CODE = "ResourceNotFoundException", "ResourceExistsException"
+NOT_FOUND_CODE = "ResourceNotFoundException"
+ALREADY_EXISTS_CODE = "ResourceExistsException"
 
 
 @dataclass(frozen=True)
@@ -47,7 +48,8 @@ class Secret:
     """A secret that one command writes to. It may exist without a value, because its user has chosen a KMS key."""
 
     def __init__(self, manager: Any, name: str) -> None:
-        self._manager, self.name = manager, name
+        self._manager = manager
+        self.name = name
         self._claim: SecretVersion | None = None
         self._was_created = False
 
@@ -80,7 +82,8 @@ class Secret:
             denials.dismiss(error)
             self._claim = self._write_first_value(text, error)
         else:
-            self._claim, self._was_created = first, True
+            self._claim = first
+            self._was_created = True
         return self._claim
 
     def undo_create_or_fill(self) -> None:
@@ -152,7 +155,9 @@ class SecretBundle:
 
     def __init__(self, secret: Secret, owner: str) -> None:
         """Wrap a secret that belongs to ``owner``, a string of the form ``<stack>/<client>``."""
-        self._secret, self._owner, self.name = secret, owner, secret.name
+        self._secret = secret
+        self._owner = owner
+        self.name = secret.name
         self._reserved = SecretVersion()
 
     @contextmanager

@@ -39,7 +39,7 @@ def describe_adoption(stack: Stack, survey: AdoptionSurvey) -> Iterator[str]:
 
 def describe_lasting_effects(stack: Stack, survey: AdoptionSurvey, report: HealthReport) -> Iterator[str]:
     """Yield warnings about what the snapshot cannot bring back: the older minor version, and the v2 keys."""
-    old_ids = {*map(format_hex_id, survey.old_member_ids)}
+    old_ids = set(map(format_hex_id, survey.old_member_ids))
     # An old member that is down does not tell its version, but the last deployment has recorded the lowest one.
     are_known = all(old.member.health.version for old in survey.old_members)
     cluster_version = report.version if are_known else stack.outputs.get("EtcdVersion", "")

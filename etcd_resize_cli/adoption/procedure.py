@@ -39,7 +39,8 @@ class Adoption:
 
     def run(self) -> None:
         """Show the plan, and carry it out unless this is a dry run. Raise CommandError if it is refused or fails."""
-        survey, echo = self._survey_cluster(), self.changer.echo
+        survey = self._survey_cluster()
+        echo = self.changer.echo
         report = fetch_health_report(self.changer.account, self.stack)
         lines = [
             *describe_adoption(self.stack, survey),
@@ -74,7 +75,7 @@ class Adoption:
     def _remove_old_members(self, confirmed: AdoptionSurvey) -> None:
         """Remove the old members one at a time, and examine the cluster again before each removal."""
         while (survey := self._survey_cluster()).old_members:
-            if not {*survey.old_member_ids} <= {*confirmed.old_member_ids}:
+            if not set(survey.old_member_ids) <= set(confirmed.old_member_ids):
                 raise CommandError("another member has joined in the meantime: run etcd-resize adopt again")
             self._require_no_obstacles(survey, "The adoption has stopped")
             if (next_member := survey.old_members[0]).traffic is None:
@@ -96,7 +97,7 @@ class Adoption:
 
     def _require_no_obstacles(self, survey: AdoptionSurvey, outcome: str) -> None:
         """Raise CommandError with all reasons against the adoption, if there are any."""
-        obstacles = [*find_obstacles(survey)]
+        obstacles = list(find_obstacles(survey))
         if problems := [*obstacles, *(() if self.accepts_risks else find_risks(survey))]:
             override = "" if obstacles else " To accept this instead, add --force."
             reasons = "".join(f"- {problem}\n" for problem in problems)

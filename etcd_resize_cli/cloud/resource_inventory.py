@@ -32,12 +32,12 @@ from etcd_resize_cli.cloud.network.security_rules import RuleAudit
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 
-FUNCTION_TYPE, ALARM_TYPE, KMS_KEY_TYPE = "AWS::Lambda::Function", "AWS::CloudWatch::Alarm", "AWS::KMS::Key"
-BUCKET_TYPE, HOSTED_ZONE_TYPE, S3_ENDPOINT_TYPE = (
-    "AWS::S3::Bucket",
-    "AWS::Route53::HostedZone",
-    "Custom::EtcdS3Endpoint",
-)
+FUNCTION_TYPE = "AWS::Lambda::Function"
+ALARM_TYPE = "AWS::CloudWatch::Alarm"
+KMS_KEY_TYPE = "AWS::KMS::Key"
+BUCKET_TYPE = "AWS::S3::Bucket"
+HOSTED_ZONE_TYPE = "AWS::Route53::HostedZone"
+S3_ENDPOINT_TYPE = "Custom::EtcdS3Endpoint"
 METRIC_FILTER_TYPE = "AWS::Logs::MetricFilter"
 
 
@@ -198,10 +198,8 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
     The checks run concurrently.
     """
     with ThreadPoolExecutor(MAX_CONCURRENT_CALLS) as pool:
-        template_future, zone_future = (
-            pool.submit(fetch_processed_template, account, stack.id),
-            pool.submit(dns_records.read_records, account, stack),
-        )
+        template_future = pool.submit(fetch_processed_template, account, stack.id)
+        zone_future = pool.submit(dns_records.read_records, account, stack)
         resources = list_resources(account, stack.id)
         nested = {
             resource: pool.submit(_find_nested_stack_unless_deleted, account, resource)
@@ -234,7 +232,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
         }
         artifact_checks = {
             artifact: pool.submit(_is_object_missing, account, *artifact)
-            for artifact in filter(None, {*artifacts.values()})
+            for artifact in filter(None, set(artifacts.values()))
         }
     watch_inventory = next(
         (future.result() for resource, future in nested_inventories.items() if nested[resource].result()),
@@ -301,7 +299,8 @@ def get_artifact_location(definition: Mapping[str, Any]) -> tuple[str, str] | No
     if isinstance(url := properties.get("TemplateURL"), str) and (match := _S3_URL_PATTERN.match(url)):
         return match[1] or match[2], unquote(match[3])
     archive = properties.get("Code") or properties.get("Content") or {}
-    bucket, key = archive.get("S3Bucket"), archive.get("S3Key")
+    bucket = archive.get("S3Bucket")
+    key = archive.get("S3Key")
     return (bucket, key) if isinstance(bucket, str) and isinstance(key, str) else None
 
 

@@ -40,7 +40,9 @@ class StackWatcher:
     """
 
     def __init__(self, account: Account, stack: Stack, console: Console | None = None) -> None:
-        self._account, self._stack, self._console = account, stack, console or create_console(quiet=True)
+        self._account = account
+        self._stack = stack
+        self._console = console or create_console(quiet=True)
         self._shows_steps = console is not None
         self._start_time = time.time()
         newest = next(iter_stack_events(account.client("cloudformation"), stack.id), None)
@@ -62,7 +64,8 @@ class StackWatcher:
         already the next one. If the cleanup after a successful update takes longer than ``cleanup_timeout`` seconds,
         return its status. Raise CommandError if no operation starts.
         """
-        cleanup_deadline, resting_since = math.inf, 0.0
+        cleanup_deadline = math.inf
+        resting_since = 0.0
         describe = partial(describe_stack, self._account, self._stack.id)
         with self._console.status(self._stack.name) as spinner:
             while True:

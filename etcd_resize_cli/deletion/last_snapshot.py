@@ -243,7 +243,7 @@ def _must_have_health_function(stack: Stack) -> bool:
 def list_remaining_resources(account: Account, stack: Stack) -> set[str]:
     """Return the logical IDs of the resources that a failed deletion has left. The set is empty if they are unknown."""
     inventory = resource_inventory.take_inventory(account, stack)
-    return {resource.logical_id for resource in {*inventory.resources} - {*inventory.missing}}
+    return {resource.logical_id for resource in set(inventory.resources) - set(inventory.missing)}
 
 
 def _format_deleted_resources_message(inventory: Inventory) -> str:

@@ -36,7 +36,8 @@ def delete_leftover_records(account: Account, stack: Stack, console: Console) ->
 
     A failure only warns.
     """
-    zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
+    zone = stack.outputs.get("HostedZoneId")
+    domain = stack.outputs.get("Domain")
     if not (zone and domain):
         return False
     route53 = account.client("route53")
@@ -75,13 +76,13 @@ def _find_own_members(
         for name, _, marker in [record.get("SetIdentifier", "").rpartition("-")]
         if record["Type"] == "A" and name.startswith(f"{stack.cluster_name}-")
         for address in get_record_values(record)
-    } - {*own}
+    } - set(own)
     # The events of an old stack take long to read, so the search ends as soon as it can.
     for identity in _iter_created_members(account.client("cloudformation"), stack) if unknown else ():
         own += (
             member for member in unknown if (member.name, member.address) == (identity.name, identity.address)
         )
-        if not (unknown := unknown - {*own}):
+        if not (unknown := unknown - set(own)):
             break
     return own
 

@@ -28,7 +28,8 @@ def build_removal_step(
 
     ``instances`` are those that the stack still has. An earlier step starts the stopped ones.
     """
-    assessment, departure = forecast.assessment, forecast.departure
+    assessment = forecast.assessment
+    departure = forecast.departure
     if not stack.parameters.existing_endpoints:
         return None
     if not assessment.report.members:

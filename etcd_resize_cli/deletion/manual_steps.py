@@ -77,8 +77,8 @@ def describe_how_to_save_data(
         addresses = {managed.identity.address for managed in find_current_members(state)} if state else set()
         voters = [instance for instance in instances if instance.address in addresses] or instances
         bucket = _find_bucket(account, stack)
-        preparation = [*_list_steps_to_prepare(account, stack, voters, bucket, options)]
-        saving = [*_list_steps_to_save_data(account, stack, voters, bucket, options)]
+        preparation = list(_list_steps_to_prepare(account, stack, voters, bucket, options))
+        saving = list(_list_steps_to_save_data(account, stack, voters, bucket, options))
         deletion = f"Delete the stack.{cost} All writes that no snapshot has are lost:", [force_command]
         if not removal:
             introduction = f"To save the data, stop the clients, and follow these steps {_RULES_FOR_STEPS}"

@@ -117,8 +117,11 @@ class _Deletion:
         *,
         force: bool,
     ) -> None:
-        self._account, self._stack, self._console = account, stack, console
-        self._options, self._force = options, force
+        self._account = account
+        self._stack = stack
+        self._console = console
+        self._options = options
+        self._force = force
         self._retained_cluster = retained_cluster
         """The logical ID of the cluster's resource if it gets no Delete, and otherwise an empty string."""
         self._status = stack.status
@@ -168,7 +171,9 @@ class _Deletion:
 
     def _check_after_failed_deletion(self) -> DeletionForecast:
         """Return the forecast, which is followed only if the failed deletion has left functions that would succeed."""
-        account, stack, forecast = self._account, self._stack, DeletionForecast()
+        account = self._account
+        stack = self._stack
+        forecast = DeletionForecast()
         remaining = last_snapshot.list_remaining_resources(account, stack)
         # The function of release 0.10 takes no second snapshot after it has accepted a deletion.
         gets_event = {"Cluster", "Provider", "Inside", "Watch"} <= remaining and not self._retained_cluster
@@ -230,7 +235,8 @@ class _Deletion:
 
     def _require_no_refusal(self, forecast: DeletionForecast) -> None:
         """Raise CommandError if the functions would refuse the deletion, and say what to do instead."""
-        refusal, is_safe = forecast.departure_refusal, bool(forecast.departure and forecast.departure.is_safe)
+        refusal = forecast.departure_refusal
+        is_safe = bool(forecast.departure and forecast.departure.is_safe)
         reason = (
             "nothing was deleted, because the stack cannot leave the cluster:"
             f" {refusal}. Then run {DELETE_COMMAND}"
@@ -265,7 +271,10 @@ class _Deletion:
 
     def delete_stack(self, forecast: DeletionForecast) -> None:
         """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse."""
-        account, stack, console, force = self._account, self._stack, self._console, self._force
+        account = self._account
+        stack = self._stack
+        console = self._console
+        force = self._force
         if force:
             self._announce_forced_deletion()
             instance_power.disable_instance_protection(
@@ -333,7 +342,8 @@ class _Deletion:
 
     def _describe_next_step(self) -> Iterator[str]:
         """Yield the lines that say how to finish a deletion that has just failed."""
-        account, stack = self._account, self._stack
+        account = self._account
+        stack = self._stack
         if not self._force and (remaining := leftovers.list_leftovers_of_deleted_cluster(account, stack)):
             command = format_actions([Subcommand(("delete", "--without-snapshot"))], self._options)
             yield (
@@ -350,7 +360,8 @@ class _Deletion:
 
         Without instances, they guard nothing, unless ``Cluster`` has yet to remove members from a joined cluster.
         """
-        account, stack = self._account, self._stack
+        account = self._account
+        stack = self._stack
         if self._status != StackStatus.DELETE_FAILED:
             return False
         # The inventory is of no use here, because it is empty for a stack whose creation has failed.
@@ -364,7 +375,9 @@ class _Deletion:
 
     def _try_delete_stack(self, role_option: dict[str, str], mode: str = "STANDARD") -> bool:
         """Delete the stack and the records that outlive it, and return whether the stack is gone."""
-        account, stack, console = self._account, self._stack, self._console
+        account = self._account
+        stack = self._stack
+        console = self._console
         can_retain = mode == "STANDARD" and self._may_retain_custom_resources()
         if can_retain and member_stacks.has_member_without_function(account, stack):
             member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)

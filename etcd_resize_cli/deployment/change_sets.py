@@ -213,7 +213,8 @@ class StackChanger:
 
     def _announce_replacement(self, stack: Stack, requested: Mapping[str, str]) -> None:
         """Warn of what is lost with the instances that an update replaces. A repair does not wait for the user."""
-        state, instances = replacement.try_read_state(self.account, stack), []
+        state = replacement.try_read_state(self.account, stack)
+        instances = []
         if risks.replaces_all_members(stack, requested):
             announce_risks(risks.describe_discovery_risk(stack, requested, state), wait=False)
         with denials.skip_on_error("check the types of the instances", CommandError):
@@ -332,7 +333,7 @@ class StackChanger:
                 ChangeSetType="UPDATE" if stack else "CREATE",
                 Capabilities=STACK_CAPABILITIES,
                 Parameters=build_update_parameters(
-                    requested, {*declared} & {*(stack.parameters if stack else ())}
+                    requested, set(declared) & set(stack.parameters if stack else ())
                 ),
                 **request,
             )
@@ -360,7 +361,7 @@ class StackChanger:
             failures = [] if is_unchanged else find_validation_failures(client, self.name, change_set["Id"])
             client.delete_change_set(ChangeSetName=change_set["Id"])
             if stack and is_unchanged:
-                planned = [*self._describe_setting_changes(stack, request)] if self.dry_run else []
+                planned = list(self._describe_setting_changes(stack, request)) if self.dry_run else []
                 self.echo(
                     "\n".join([*planned, "This was a dry run: the stack has not changed."])
                     if planned
@@ -387,7 +388,7 @@ class StackChanger:
                 change_set["Id"],
                 before,
                 requested,
-                [*self._describe_setting_changes(stack, request)],
+                list(self._describe_setting_changes(stack, request)),
                 uploaded="TemplateURL" in template,
             )
             self._print_samconfig_drift(drift)
@@ -509,7 +510,7 @@ class StackChanger:
         into the current ones.
         """
         tags = format_tags({**parse_tags(current_options), **self.tags}) if self.tags else ()
-        options = {"RoleARN": self.role, "NotificationARNs": [*self.topics], "Tags": tags}
+        options = {"RoleARN": self.role, "NotificationARNs": list(self.topics), "Tags": tags}
         return {name: value for name, value in options.items() if value}
 
     def _describe_setting_changes(self, stack: Stack | None, request: Mapping[str, Any]) -> Iterator[str]:
@@ -523,7 +524,8 @@ class StackChanger:
 
     def _fetch_absent_members(self, stack: Stack, requested: Mapping[str, str]) -> list[str]:
         """Return the stack's members that etcd is known not to list, if an update changes any members."""
-        before, after = stack.parameters, stack.parameters | requested
+        before = stack.parameters
+        after = stack.parameters | requested
         is_resize = before.has_size and after.has_size and before.size != after.size
         if not (is_resize or risks.list_replaced_members(stack, requested)):
             return []
@@ -558,10 +560,8 @@ class StackChanger:
             if uploaded
             else "nothing has changed"
         )
-        main_template, watch_template = (
-            release_files.load_template(),
-            release_files.load_template("watch.yaml"),
-        )
+        main_template = release_files.load_template()
+        watch_template = release_files.load_template("watch.yaml")
         absent = self._fetch_absent_members(stack, requested) if before else []
         for line in (
             *preview.summarize_changes(before, before | requested, changes, absent),

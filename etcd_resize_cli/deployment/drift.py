@@ -163,7 +163,7 @@ def describe_next_sam_deploy(stack: Stack, options: GlobalOptions, region: str) 
 
 def _may_deploy_stack(environment: Environment, stack: Stack, options: GlobalOptions) -> bool:
     """Return whether an environment is in use, and neither its profile nor its role may lead to another account."""
-    accounts = {*_ACCOUNT_PATTERN.findall(f"{stack.id} {environment.get_text('role_arn')}")}
+    accounts = set(_ACCOUNT_PATTERN.findall(f"{stack.id} {environment.get_text('role_arn')}"))
     return (
         any(environment.parse_setting(key, bool) for key in USER_SETTINGS)
         and environment.get_text("profile") in {"", selection.get_profile(options)}
@@ -175,7 +175,7 @@ def _describe_differences(stack: Stack, environment: Environment, options: Globa
     """Return the note for one environment, or an empty string if it agrees with the stack."""
     tags = environment.parse_setting("tags", values.parse_tags)
     removed = [name for name in parse_tags(stack.options) if name not in tags and not name.startswith("aws:")]
-    changed = [*_list_changed_settings(stack, environment, tags)]
+    changed = list(_list_changed_settings(stack, environment, tags))
     effects = [f"change {', '.join(changed)}"] if changed else []
     if removed:
         effects.append(f"remove the tag{'s' if removed[1:] else ''} {', '.join(map(format_name, removed))}")
@@ -194,7 +194,8 @@ def _describe_differences(stack: Stack, environment: Environment, options: Globa
 
 def _list_changed_settings(stack: Stack, environment: Environment, tags: Mapping[str, str]) -> Iterator[str]:
     """Name each parameter, tag and option to which the environment gives another value than the stack has."""
-    overrides, current_tags = environment.parse_overrides(), parse_tags(stack.options)
+    overrides = environment.parse_overrides()
+    current_tags = parse_tags(stack.options)
     for name, value in _select_differing(stack.parameters, overrides).items():
         if name == "ClusterSize":
             yield f"{name} from {value} to {format_name(overrides[name])}"
@@ -204,7 +205,7 @@ def _list_changed_settings(stack: Stack, environment: Environment, tags: Mapping
     if environment.get_text("role_arn") not in {"", stack.options.get("RoleARN")}:
         yield "the service role"
     topics = environment.parse_setting("notification_arns", values.parse_words)
-    if topics and {*topics} != {*stack.options.get("NotificationARNs", ())}:
+    if topics and set(topics) != set(stack.options.get("NotificationARNs", ())):
         yield "the SNS topics"
 
 

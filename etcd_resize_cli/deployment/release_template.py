@@ -29,7 +29,8 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.input_files import read_small_file
 from etcd_resize_cli.templates import TemplateEvaluator
 
-PLACEHOLDER_IMAGE_ID, PLACEHOLDER_ADDRESS = "ami-00000000", "10.0.0.11"
+PLACEHOLDER_IMAGE_ID = "ami-00000000"
+PLACEHOLDER_ADDRESS = "10.0.0.11"
 DYNAMIC_REFERENCE_PREFIX = "{{resolve:"
 """The start of a value that CloudFormation replaces before the functions see it."""
 WHOLE_NUMBER_PATTERN = re.compile(r"[0-9]+")
@@ -106,7 +107,7 @@ def get_allowed_values() -> dict[str, list[str]]:
     """Return the ``AllowedValues`` of each parameter of the main template that has them."""
     declared = release_files.load_template()["Parameters"]
     return {
-        name: [*map(str, parameter["AllowedValues"])]
+        name: list(map(str, parameter["AllowedValues"]))
         for name, parameter in declared.items()
         if "AllowedValues" in parameter
     }

@@ -26,7 +26,8 @@ def build_replacement_parameters(account: Account, stack: Stack, members: Iterab
     a deploy replaces the members again: the stack runs release 0.4 or older, or the user may not read the bucket
     now.
     """
-    requested, replace_values = {*members}, _parse_assignments(stack.get_output("ReplaceOne"))
+    requested = set(members)
+    replace_values = _parse_assignments(stack.get_output("ReplaceOne"))
     parameter_by_member = {
         f"{stack.cluster_name}-{name.removeprefix('Replace')}": name for name in replace_values
     }

@@ -61,14 +61,16 @@ def choose_settings(
             f"{name!r} cannot be the name of a stack: begin it with a letter, and use at most 52 letters, digits and"
             " hyphens"
         )
-    options, vpc = stack.options if stack else {}, chosen.get("VpcId", "")
+    options = stack.options if stack else {}
+    vpc = chosen.get("VpcId", "")
     tag_items = writer.format_tags({**parse_tags(options), **tags})
     role_arn, role_parameters = _choose_role(account, name, stack, echo)
     if problem := _describe_invalid_values(chosen):
         echo(f"Warning: sam deploy will fail until you correct {OVERRIDES_KEY}: {problem}")
     if stack:
         networks.refuse_vpc_change(stack.parameters, {"VpcId": vpc} if vpc else {})
-        size, prefix = str(stack.parameters.size), roles.get_role_prefix(stack)
+        size = str(stack.parameters.size)
+        prefix = roles.get_role_prefix(stack)
         parameters = {"ClusterSize": chosen.get("ClusterSize", size)}
         if parameters["ClusterSize"] != size and not problem:
             echo(f"The next sam deploy changes ClusterSize from {size} to {parameters['ClusterSize']}.")

@@ -51,7 +51,8 @@ def upload_release_and_generate_terraform_config(
             "ClusterSize": str(release_files.load_template()["Parameters"]["ClusterSize"]["Default"]),
             **network,
         }
-    role, options = roles.find_role_for_stack(account, name, stack), dict(stack.options if stack else {})
+    role = roles.find_role_for_stack(account, name, stack)
+    options = dict(stack.options if stack else {})
     if not (role or stack) and (prefixes := roles.try_list_role_prefixes(account)):
         raise CommandError(f"{roles.describe_served_names(prefixes)}: choose such a name with --stack")
     choice = service_roles.choose_service_role(role, "", stack, parameters)

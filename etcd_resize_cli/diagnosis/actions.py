@@ -66,7 +66,9 @@ class AwsCommand:
 
 
 Action = Subcommand | Restart | Replace | ExternalCommand | AwsCommand
-REPAIR, DEFRAGMENT, SNAPSHOT = Subcommand(("repair",)), Subcommand(("defragment",)), Subcommand(("snapshot",))
+REPAIR = Subcommand(("repair",))
+DEFRAGMENT = Subcommand(("defragment",))
+SNAPSHOT = Subcommand(("snapshot",))
 COMPACT = Subcommand(("defragment", "--compact"))
 
 

@@ -72,7 +72,7 @@ class CommandHistory:
     def _save(self, problem_kinds: Sequence[str], runs: dict[str, Any]) -> None:
         with suppress(OSError):
             self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._file.write_text(json.dumps([problem_kinds, [*runs.items()]]), encoding="utf-8")
+            self._file.write_text(json.dumps([problem_kinds, list(runs.items())]), encoding="utf-8")
 
 
 def record_command_run(account: Account, name: str, command_line: Sequence[str], error: str) -> None:

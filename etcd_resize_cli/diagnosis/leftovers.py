@@ -39,13 +39,14 @@ class Leftover:
 def list_leftovers(account: Account, stack: Stack) -> list[Leftover] | None:
     """Return the remaining resources of a stack and of its nested stacks, or None if they cannot be listed."""
     with denials.skip_on_error("list the resources that the deletion leaves behind"):
-        return [*_iter_leftovers(account, stack.id)]
+        return list(_iter_leftovers(account, stack.id))
     return None
 
 
 def _iter_leftovers(account: Account, stack_id: str) -> Iterator[Leftover]:
     for resource in list_stack_resources(account.client("cloudformation"), stack_id):
-        resource_type, physical_id = resource["ResourceType"], resource.get("PhysicalResourceId", "")
+        resource_type = resource["ResourceType"]
+        physical_id = resource.get("PhysicalResourceId", "")
         has_failed = resource["ResourceStatus"] == StackStatus.DELETE_FAILED
         reason = sanitize_aws_message(resource.get("ResourceStatusReason", "")) or "its deletion has failed"
         yield Leftover(resource_type, physical_id, reason if has_failed else "")

@@ -118,7 +118,8 @@ def _parse_instance(
     description: Mapping[str, Any], stack: Stack, record: StoredMember | None
 ) -> MemberInstance:
     """Convert a description from DescribeInstances. The record takes precedence over tags, which users can edit."""
-    tags, state = parse_tags(description), description["State"]["Name"]
+    tags = parse_tags(description)
+    state = description["State"]["Name"]
     return MemberInstance(
         record.name if record else tags.get("Name", ""),
         record.address if record else description.get("PrivateIpAddress", ""),

@@ -160,7 +160,8 @@ def observe_cluster(
             account, stack, test_write=for_scripts, is_informational=is_informational
         )
         health = reports[-1] if reports else health
-    instances, managed = instances_future.result(), health.managed
+    instances = instances_future.result()
+    managed = health.managed
     if len(reports) > 1 or {(record.instance, record.name) for record in managed} - {
         (instance.id, instance.member) for instance in _select_own(instances)
     }:

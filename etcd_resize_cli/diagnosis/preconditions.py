@@ -110,9 +110,10 @@ def _find_update_obstacles(situation: Situation) -> Iterator[str]:
 
 
 def _find_replacement_obstacles(action: Replace, situation: Situation) -> Iterator[str]:
-    assessment, report = situation.assessment, situation.report
+    assessment = situation.assessment
+    report = situation.report
     yield from _find_update_obstacles(situation)
-    if situation.stack_members and (unknown := {*action.members} - {*situation.stack_members}):
+    if situation.stack_members and (unknown := set(action.members) - set(situation.stack_members)):
         yield f"the stack has no member {', '.join(sorted(unknown))}"
     if report.select_problems("downgrade"):
         yield "a downgrade is enabled"

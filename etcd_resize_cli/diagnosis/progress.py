@@ -59,8 +59,10 @@ class ProgressPrinter:
     """A printer of the steps of an operation that may have begun before this command."""
 
     def __init__(self, account: Account) -> None:
-        self._account, self._reader = account, StepReader(account)
-        self._since, self._last_wait_reason = 0.0, ""
+        self._account = account
+        self._reader = StepReader(account)
+        self._since = 0.0
+        self._last_wait_reason = ""
 
     def print_new_steps(self, stack: Stack) -> None:
         """Print every step since the last call, and what the operation is waiting for, to standard error."""
@@ -95,7 +97,7 @@ def fetch_current_step(account: Account, stack: Stack) -> CurrentStep | None:
 def _fetch_log(account: Account, stack: Stack, since: float) -> list[Mapping[str, Any]]:
     """Return the provider function's log events since a time. A new stack has no log yet."""
     try:
-        return [*fetch_log_events(account, stack, "resize", since)]
+        return list(fetch_log_events(account, stack, "resize", since))
     except ClientError as error:
         if get_error_code(error) != "ResourceNotFoundException":
             raise
@@ -117,7 +119,8 @@ def find_logged_step(lines: Iterable[Mapping[str, Any]], now: float) -> CurrentS
     A plan is logged again whenever any of its steps changes. Its first step still counts as the same one, even if a
     measurement in the reason for waiting has changed.
     """
-    current, identity = None, ""
+    current = None
+    identity = ""
     for line in lines:
         message = LOG_PREFIX_PATTERN.sub("", line["message"].strip())
         age = max(0, round(now - line["timestamp"] / 1000))

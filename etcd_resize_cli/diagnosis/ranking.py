@@ -52,7 +52,7 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
             _check_actions(replace(finding, severity=severity), situation)
             for finding in check_stack_status(situation)
         ]
-    findings = [*_run_checks(situation)]
+    findings = list(_run_checks(situation))
     if not situation.is_healthy and all(finding.severity < Severity.PROBLEM for finding in findings):
         # No check has recognized what the health function reports, so its own words have to explain the verdict.
         findings += map(Finding.from_problem, situation.lasting_problems)
@@ -90,7 +90,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from _run_member_check(divergence.check_choice_of_data, situation)
     if has_report:
         yield from _check_availability(situation)
-    resource_findings = [*map(Finding.from_problem, situation.resource_problems)]
+    resource_findings = list(map(Finding.from_problem, situation.resource_problems))
     yield from (finding for finding in resource_findings if finding.kind != "obsolete-dns")
     yield from database.check_deleted_files(situation)
     # A rule for clients may have been deleted on purpose, so it must not hide the command that repairs the cluster.
@@ -164,7 +164,7 @@ def _check_availability(situation: Situation) -> Iterator[Finding]:
     """
     yield from quorum.check_unfenced_instances(situation)
     yield from _run_member_check(members.check_starting_members, situation)
-    causes = [*_run_member_check(members.check_causes, situation)]
+    causes = list(_run_member_check(members.check_causes, situation))
     is_quorum_unknown = situation.assessment.quorum == Quorum.UNKNOWN
     leading_causes = [cause for cause in causes if is_quorum_unknown and cause.kind != "unknown"]
     yield from leading_causes
@@ -176,7 +176,8 @@ def _check_availability(situation: Situation) -> Iterator[Finding]:
 
 def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
     """Yield the problems and warnings of the health report that no check covers."""
-    slow_ids, problems = {member.id for member in situation.slowness.slow}, situation.lasting_problems
+    slow_ids = {member.id for member in situation.slowness.slow}
+    problems = situation.lasting_problems
     for problem in (*problems, *situation.report.findings.warnings):
         if problem.kind in CHECKED_KINDS or (problem.kind == "slow-fsync" and problem.member in slow_ids):
             continue

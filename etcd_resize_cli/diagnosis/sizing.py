@@ -55,7 +55,8 @@ def suggest_larger_quota(parameters: StackParameters, quota: int) -> tuple[str, 
     They include a larger instance type and a larger volume if the new quota needs them. A parameter whose current
     value is sufficient is omitted, even if existing members still use an older value.
     """
-    new_quota, changes = parameters.quota_bytes or quota, []
+    new_quota = parameters.quota_bytes or quota
+    changes = []
     if new_quota <= quota:
         new_quota = min(2 * quota, MAX_QUOTA_BYTES)
         changes.append(f"QuotaBackendBytes={new_quota}")

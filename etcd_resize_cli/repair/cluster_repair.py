@@ -224,7 +224,7 @@ def delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, i
     Raise CommandError unless all of them are still orphaned.
     """
     situation = observe_cluster(account, get_stack(account, stack.id))
-    if not {*instances} <= {instance.id for instance in find_orphaned_instances(situation)}:
+    if not set(instances) <= {instance.id for instance in find_orphaned_instances(situation)}:
         raise CommandError(
             "the cluster has changed meanwhile, so no instance was deleted: run etcd-resize status"
         )
@@ -305,7 +305,8 @@ def _remove_member_and_disarm_corrupt_alarm(
     gateway = ClusterConnection(account, stack).connect_to_cluster()
     with open_gate(account, stack, "repair", print) as gate:
         gate.reserve(_describe_removal(planned, member_id))
-        assessment, view = assess_cluster(fetch_health_report(account, stack)), gateway.view()
+        assessment = assess_cluster(fetch_health_report(account, stack))
+        view = gateway.view()
         for member in view.members:
             if format_hex_id(member.id) == member_id:
                 gate.admit(_describe_removal(assessment, member_id))

@@ -61,7 +61,9 @@ class StackOperations:
     """The operations on one stack. ``needs_confirmation`` is false if the user has passed ``--yes``."""
 
     def __init__(self, account: Account, stack: Stack, console: Console, *, needs_confirmation: bool) -> None:
-        self.account, self.console, self.needs_confirmation = account, console, needs_confirmation
+        self.account = account
+        self.console = console
+        self.needs_confirmation = needs_confirmation
         self.stack = stack
         """The stack as it was after the last update."""
         self.instances = InstanceControl(account, stack, console)
@@ -141,7 +143,8 @@ class StackOperations:
 
     def send_recovery_request(self, request: RecoveryRequest) -> RecoveryReply:
         """Invoke the provider function once, show its steps, and return its reply."""
-        send, watcher = partial(send_request, self.account, self.stack, request), None
+        send = partial(send_request, self.account, self.stack, request)
+        watcher = None
         with denials.skip_on_error(PROGRESS_PURPOSE):
             watcher = StackWatcher(self.account, self.stack, self.console)
         description = "comparing the data" if request.dry_run else "recovering the cluster"
@@ -212,12 +215,14 @@ class StackOperations:
         ``lost_members`` names the members that a recovery could not bring back. With ``postpone_member_stacks``,
         the deleted stacks of members are left for a later call.
         """
-        account, inventory = self.account, self.take_inventory()
+        account = self.account
+        inventory = self.take_inventory()
         needs_update = bool(lost_members or inventory.missing)
         if self.finish_rollback(needs_update=needs_update, is_only_for_resources=not lost_members):
             inventory = self.take_inventory()
         with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
-            stack, parameters = get_cluster_stack(account, self.stack.id), dict[str, str]()
+            stack = get_cluster_stack(account, self.stack.id)
+            parameters = dict[str, str]()
             if lost_members:
                 parameters = replacement.build_replacement_parameters(account, stack, lost_members.names)
             missing_resources.recreate_resources(

@@ -81,7 +81,7 @@ def start_members_of_unfinished_recovery(operations: StackOperations, given_up: 
 
 def list_abandoned_addresses(operations: StackOperations) -> set[str]:
     """Return the addresses of the instances that must not start, because they would bring an old cluster back."""
-    return {*get_last_effective_recovery(operations.read_state()).abandoned_addresses}
+    return set(get_last_effective_recovery(operations.read_state()).abandoned_addresses)
 
 
 def try_regain_quorum(
@@ -184,7 +184,8 @@ class _Revival:
 
     def _restart_silent_members(self, gate: Gate) -> None:
         """Restart the silent members, and assess the cluster after the last of them."""
-        operations, is_confirmed = self._operations, False
+        operations = self._operations
+        is_confirmed = False
         while ((assessment := self._assess_cluster()).quorum != Quorum.PRESENT or is_confirmed) and (
             batch := plan_revival(assessment, self._list_excluded_addresses())
         ):

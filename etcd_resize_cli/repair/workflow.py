@@ -89,7 +89,9 @@ class RepairWorkflow:
         give_up: Collection[str] = (),
         abandon: Collection[str] = (),
     ) -> None:
-        self._operations, self._leases, self._give_up = operations, leases, give_up
+        self._operations = operations
+        self._leases = leases
+        self._give_up = give_up
         self._abandon = abandon
         self._has_acted = operations.stack.status.way_out == WayOut.CONTINUE_ROLLBACK
 
@@ -192,7 +194,7 @@ class RepairWorkflow:
         """
         if not is_split_without_majority(situation):
             return []
-        return [*fencing.plan_stopping_abandoned_instances(self._operations.account, situation)]
+        return list(fencing.plan_stopping_abandoned_instances(self._operations.account, situation))
 
     def _describe_cluster_steps(self, situation: Situation) -> Iterator[str]:
         """Yield the lines of ``--dry-run`` for the running cluster, its quorum, and a failed rollback."""
@@ -224,7 +226,7 @@ class RepairWorkflow:
             return
         names = self._operations.stack.parameters.member_names
         existing = {*names, *(instance.member for instance in self._operations.instances.list_instances())}
-        if unknown := sorted(name for name in {*self._give_up} - existing if not name.startswith("s3://")):
+        if unknown := sorted(name for name in set(self._give_up) - existing if not name.startswith("s3://")):
             raise CommandError(f"there is no member {', '.join(unknown)}: the members are {', '.join(names)}")
 
     def _repair_resources(self, inventory: Inventory) -> None:
@@ -302,7 +304,7 @@ class RepairWorkflow:
 
     def _plan_cluster_repairs(self, situation: Situation) -> list[Repair]:
         operations = self._operations
-        repairs = [*cluster_repair.plan_cluster_repairs(operations.account, operations.stack, situation)]
+        repairs = list(cluster_repair.plan_cluster_repairs(operations.account, operations.stack, situation))
         if problems := "; ".join(
             problem.text for problem in dns_records.describe_problems(situation.dns_changes)
         ):

@@ -81,14 +81,17 @@ def _restart_batches(
     console: Console,
 ) -> HealthReport:
     """Restart the members batch by batch, and return the health report from before the last batch."""
-    pending, booted_at, awaited = [*dict.fromkeys(names)], dict[str, float](), list[AssessedMember]()
+    pending = list(dict.fromkeys(names))
+    booted_at = dict[str, float]()
+    awaited = list[AssessedMember]()
     while pending:
         with report_if_interrupted(_describe_pending_restarts(pending)):
             batch, assessment = _wait_for_next_batch(account, stack, pending, has_restarted=bool(booted_at))
             # The user has chosen the moment of the first restart, but not that of the following ones.
             if booted_at and _wait_for_unseen_start(account, stack, assessment, batch, booted_at, console):
                 continue
-        report, disruption = assessment.report, Disruption(Effect.STOP, tuple(batch.members), assessment)
+        report = assessment.report
+        disruption = Disruption(Effect.STOP, tuple(batch.members), assessment)
         if gate.reserve(disruption):
             continue
         gate.admit(disruption)
@@ -245,7 +248,8 @@ def _wait_until_healthy(
         assessment = read_through_outage(partial(_assess_cluster, account, stack))
         return () if assessment.quorum == Quorum.PRESENT else explain_wait_for_quorum(assessment, pending)
 
-    wait, started_at = partial(poll_until, are_members_healthy), time.monotonic()
+    wait = partial(poll_until, are_members_healthy)
+    started_at = time.monotonic()
     return wait(HEALTH_TIMEOUT_SECONDS - START_GRACE_SECONDS) or wait_while_starting(
         wait, find_start, console, explain, was_starting=True
     )

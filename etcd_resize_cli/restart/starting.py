@@ -28,7 +28,8 @@ def wait_while_starting(
     ``wait`` takes its timeout. ``explain`` returns the sentences that the first message adds. The wait goes on once
     more after the last sign of a start, because an agent can miss a poll. ``was_starting`` counts as such a sign.
     """
-    started_at, is_explained = time.monotonic(), False
+    started_at = time.monotonic()
+    is_explained = False
     while time.monotonic() - started_at <= MAX_START_SECONDS and (
         (pending := read_through_outage(find_start)) or was_starting
     ):
@@ -38,7 +39,7 @@ def wait_while_starting(
             message = (
                 f"{label}: {join_names(pending.members)}. Waiting for up to {pending.seconds_left} s more."
             )
-            if not is_explained and (sentences := [*filter(None, explain(pending))]):
+            if not is_explained and (sentences := list(filter(None, explain(pending)))):
                 message += " To end the wait, press Ctrl-C." + "".join(f"\n  {text}" for text in sentences)
             console.print(message)
             is_explained = True

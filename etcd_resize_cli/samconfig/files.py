@@ -187,11 +187,9 @@ class _TextLoader(yaml.SafeLoader):
 
     def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
         """Parse a node, and reject the document once it is too large. A few nested aliases can stand for gigabytes."""
-        is_alias, nodes_before, characters_before = (
-            self.check_event(yaml.AliasEvent),
-            self._nodes,
-            self._characters,
-        )
+        is_alias = self.check_event(yaml.AliasEvent)
+        nodes_before = self._nodes
+        characters_before = self._characters
         node = super().compose_node(parent, index)
         if is_alias and node not in self._sizes:
             raise ValueError("an alias is a part of its own value")

@@ -42,7 +42,8 @@ def read_chosen_environment(options: GlobalOptions) -> Environment | None:
         raise CommandError(
             "the current folder has no samconfig.toml or samconfig.yaml: name the file with --config-file"
         )
-    name, environments = _get_environment_name(options), read_environments(file)
+    name = _get_environment_name(options)
+    environments = read_environments(file)
     if name not in environments:
         advice = f": set --config-env to one of {', '.join(map(str, environments))}" if environments else ""
         raise CommandError(f"{file} has no environment {name!r}{advice}")
@@ -176,7 +177,7 @@ def _pins_automatic_parameter(environment: Environment) -> bool:
 
 def _read_default_file() -> list[Environment]:
     file = find_default_file()
-    return [*read_environments(file).values()] if file else []
+    return list(read_environments(file).values()) if file else []
 
 
 def _names_stack(environment: Environment, stack: str, region: str) -> bool:

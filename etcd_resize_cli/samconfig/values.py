@@ -104,12 +104,12 @@ def parse_flag(setting: object) -> bool:
 
 
 def _list_strings(setting: object) -> list[str]:
-    return [*map(_require_string, _list_items(setting))]
+    return list(map(_require_string, _list_items(setting)))
 
 
 def _list_items(setting: object) -> list[object]:
     """Return the items of a setting that is absent, one item, or a list. YAML's aliases can nest the lists."""
-    return [] if setting == "" else [*_flatten(setting)]
+    return [] if setting == "" else list(_flatten(setting))
 
 
 def _flatten(setting: object) -> Iterator[object]:
@@ -163,9 +163,11 @@ def _split_overrides(text: str) -> Iterator[tuple[str, str]]:
     If the string has the form ``ParameterKey=A,ParameterValue=1`` anywhere, sam reads only that form.
     """
     is_long_form = bool(_LONG_FORM_START_PATTERN.search(text))
-    rest, name = f" {text.strip()}", ""
+    rest = f" {text.strip()}"
+    name = ""
     while match := (_LONG_FORM_PATTERN if is_long_form else _SHORT_FORM_PATTERN).match(rest):
-        rest, name = rest[match.end() :], match["name"]
+        rest = rest[match.end() :]
+        name = match["name"]
         if re.search(r"[\t\r\n]", match["unquoted"] or ""):
             raise ValueError(
                 f"sam would take the line break or tab after {name} for a part of its value: write a list"
@@ -206,7 +208,8 @@ def _split_tags_like_sam(text: str) -> list[tuple[str, str]]:
     """
     if pairs := _split_pairs(text.split(" ")):
         return pairs
-    masked_text, originals = _unquote(text), dict[str, str]()
+    masked_text = _unquote(text)
+    originals = dict[str, str]()
     for quoted in re.findall(_QUOTED, masked_text):
         masked = quoted.replace(" ", "_")
         originals.setdefault(masked, quoted)

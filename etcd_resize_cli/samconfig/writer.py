@@ -209,7 +209,8 @@ def _merge_sections(environment: Environment | None) -> dict[str, object]:
 
 def _add_settings(text: str, name: str, section: str, settings: Settings) -> str:
     """Return a TOML document with these settings. Raise ValueError if any other value would change."""
-    document, expected = tomlkit.parse(text), tomllib.loads(text)
+    document = tomlkit.parse(text)
+    expected = tomllib.loads(text)
     for root in (document, expected):
         root.setdefault("version", FORMAT_VERSION)
     if not isinstance(expected.get(name, {}), dict):

@@ -56,10 +56,8 @@ def complete_command_line(root_parser: argparse.ArgumentParser) -> None:
             if action.dest == "topic":
                 action.completer = _list_topics
             elif action.dest == "words":
-                action.completer, action.nargs = (
-                    partial(_list_assignments, command=command),
-                    UNREACHABLE_NARGS,
-                )
+                action.completer = partial(_list_assignments, command=command)
+                action.nargs = UNREACHABLE_NARGS
     argcomplete.autocomplete(root_parser, always_complete_options=False, default_completer=_PathCompleter())
 
 

@@ -34,7 +34,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Defragment the members one at a time, with the leader last. Warn first if their etcd version is risky."""
-    stack, warning = get_project_stack(account, name), ""
+    stack = get_project_stack(account, name)
+    warning = ""
     # The defragmentation does not need a health report.
     with denials.skip_on_error("check the members' version of etcd", CommandError):
         warning = summary.describe_defragmentation_risk(fetch_health_report(account, stack))

@@ -32,7 +32,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
     With a samconfig file, also use its parameters, role, tags and SNS topics. The command line takes precedence.
     """
-    changer, configured = build_stack_changer(account, name, arguments), {}
+    changer = build_stack_changer(account, name, arguments)
+    configured = {}
     if environment := read_chosen_environment(read_global_options(arguments)):
         configured = environment.parse_setting(OVERRIDES_KEY, _parse_declared_overrides)
         changer = dataclasses.replace(
@@ -47,7 +48,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
 def _parse_declared_overrides(setting: object) -> dict[str, str]:
     """Parse ``parameter_overrides``, and reject a misspelled name, which sam would ignore."""
-    overrides, declared = resolve_overrides(setting), release_template.get_parameter_types()
+    overrides = resolve_overrides(setting)
+    declared = release_template.get_parameter_types()
     if unknown := [name for name in overrides if name not in declared]:
         raise ValueError("; ".join(parameters.describe_unknown_name(name, declared) for name in unknown))
     return overrides

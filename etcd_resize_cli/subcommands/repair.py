@@ -50,7 +50,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     )
     try:
         if arguments.dry_run:
-            steps = [*workflow.describe_next_steps()] or [f"{name}: repair has nothing to do."]
+            steps = list(workflow.describe_next_steps()) or [f"{name}: repair has nothing to do."]
             print(*steps, "This was a dry run: nothing has changed.", sep="\n")
             return 0
         with report_if_interrupted(

@@ -41,7 +41,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     assignments, member_names = read_command_line(arguments).split_parameters_and_members()
     if bool(member_names) == arguments.all:
         raise CommandError("name the members to replace, like etcd-2, or type --all")
-    stack, move = get_cluster_stack(account, name), None
+    stack = get_cluster_stack(account, name)
+    move = None
     if arguments.zone is not None:
         stack, move = prepare_move(
             account,
@@ -60,10 +61,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     member_list = ", ".join(member_names) or "all members"
     plan = f"{name}: {member_list} will be replaced. New instances boot and join, then the old ones leave."
     if move:
-        replacement_parameters, plan = (
-            {**replacement_parameters, **move.parameters},
-            f"{plan}\n{move.description}",
-        )
+        replacement_parameters = {**replacement_parameters, **move.parameters}
+        plan = f"{plan}\n{move.description}"
         changer = dataclasses.replace(changer, cleanup_timeout=move.cleanup_timeout)
     changer.update(stack, replacement_parameters, assignments, plan=plan)
     return 0

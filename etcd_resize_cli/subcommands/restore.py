@@ -150,7 +150,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         )
     changer.announce([risk])
     client_steps = (
-        [] if arguments.dry_run else [*client_advice.describe_remaining_client_steps(lease_summary)]
+        [] if arguments.dry_run else list(client_advice.describe_remaining_client_steps(lease_summary))
     )
     with report_if_interrupted(*client_advice.defer_client_steps(client_steps)):
         upload_and_deploy(changer, assignments)

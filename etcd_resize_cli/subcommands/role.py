@@ -60,7 +60,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         raise CommandError(
             "--policy does not change the role: set its parameters and tags in a separate command"
         )
-    echo, prefix = partial(print, file=sys.stderr), _choose_prefix(account, name, arguments)
+    echo = partial(print, file=sys.stderr)
+    prefix = _choose_prefix(account, name, arguments)
     if arguments.template:
         if arguments.words or arguments.tag:
             echo("Warning: the template lacks your parameters and tags. Set them when you deploy it.")

@@ -30,7 +30,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Print the stack's environment for sam. With ``--save``, add its missing settings to the file instead."""
-    echo, options = partial(print, file=sys.stderr), read_global_options(arguments)
+    echo = partial(print, file=sys.stderr)
+    options = read_global_options(arguments)
     file, environment_name = selection.get_environment_location(options)
     if options.config_env is not None and not (environment_name and options.stack is not None):
         raise CommandError(
@@ -67,10 +68,8 @@ def _warn_of_unknown_parameters(options: GlobalOptions) -> None:
     """Print a warning for each parameter of the environment that the template lacks."""
     with suppress(CommandError):  # A broken file must not prevent printing, and --save reports it.
         if environment := selection.find_environment(options):
-            declared, location = (
-                release_template.get_parameter_types(),
-                environment.describe_location(OVERRIDES_KEY),
-            )
+            declared = release_template.get_parameter_types()
+            location = environment.describe_location(OVERRIDES_KEY)
             for name in environment.parse_overrides():
                 if name not in declared:
                     reason = parameters.describe_unknown_name(name, declared)
@@ -115,7 +114,7 @@ def _save_missing_settings(
     file: Path, name: str, environment: Environment | None, settings: writer.Settings
 ) -> None:
     """Add the settings that an environment lacks to the file, and print the result with its warnings."""
-    warnings = [*writer.describe_kept_settings(environment, settings)] if environment else []
+    warnings = list(writer.describe_kept_settings(environment, settings)) if environment else []
     if changes := writer.select_changes(environment, settings):
         writer.save_settings(file, name, changes)
         for section, saved in writer.group_by_section(changes).items():

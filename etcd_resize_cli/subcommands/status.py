@@ -41,7 +41,8 @@ from etcd_resize_cli.manual import format_reading_hints
 from etcd_resize_cli.subcommands.inputs import read_global_options
 
 WAIT_INTERVAL_SECONDS = 5.0
-DEFAULT_WAIT_SECONDS, MAX_WAIT_SECONDS = 3600, 86400
+DEFAULT_WAIT_SECONDS = 3600
+MAX_WAIT_SECONDS = 86400
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -111,7 +112,8 @@ def _print_report(
 ) -> int:
     """Print the result of an observation as text or as JSON, and return the exit status."""
     print_samconfig_note(stack, read_global_options(arguments), account.region)
-    situation, step = verdict.situation, fetch_current_step(account, stack)
+    situation = verdict.situation
+    step = fetch_current_step(account, stack)
     if arguments.json:
         error = situation.report_error
         if (
@@ -189,7 +191,9 @@ def _observe_until_healthy(
     account: Account, name: str, arguments: argparse.Namespace
 ) -> tuple[Stack, ClusterVerdict, list[StackFailure]]:
     """Observe the stack, repeat that for up to ``--wait`` seconds until it is healthy, and return the last result."""
-    deadline, last_headline, progress = time.monotonic() + arguments.wait, "", ProgressPrinter(account)
+    deadline = time.monotonic() + arguments.wait
+    last_headline = ""
+    progress = ProgressPrinter(account)
     outage_timeout = 0.0  # Without a network, the first observation fails at once.
     while True:
         stack, situation, failures = outages.read_through_outage(

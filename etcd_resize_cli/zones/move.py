@@ -43,15 +43,14 @@ class Move:
 
 def plan_move(layout: Layout, members: Sequence[str], zone_name_or_id: str) -> Move:
     """Plan to move the members, or all members if none is named. Raise CommandError if that is impossible."""
-    zone, names = layout.resolve_zone(zone_name_or_id), sorted({*members}) or layout.member_names
+    zone = layout.resolve_zone(zone_name_or_id)
+    names = sorted(set(members)) or layout.member_names
     if unknown := [name for name in names if name not in layout.member_names]:
         raise CommandError(
             f"there is no member {', '.join(unknown)}: the members are {', '.join(layout.member_names)}"
         )
-    targets, sources = (
-        layout.choose_subnets(names, zone),
-        {name: layout.get_subnet(name).zone for name in names},
-    )
+    targets = layout.choose_subnets(names, zone)
+    sources = {name: layout.get_subnet(name).zone for name in names}
     lines = [
         f"{name} stays in {zone}."
         if sources[name] == zone

@@ -24,8 +24,10 @@ RETRY_LATER_REMEDY = "try again later"
 REPORT_BUG_REMEDY = "please report this message"
 MISSING_PERMISSION_PAGE = "docs/incidents/missing-permission.md"
 DENIAL_REMEDY = f"get the call allowed as {MISSING_PERMISSION_PAGE} describes"
-REPAIR_COMMAND, REPLACE_ALL_COMMAND = "etcd-resize repair", "etcd-resize replace --all"
-DELETE_COMMAND, FAILED_DELETION_PAGE = "etcd-resize delete", "docs/incidents/failed-deletion.md"
+REPAIR_COMMAND = "etcd-resize repair"
+REPLACE_ALL_COMMAND = "etcd-resize replace --all"
+DELETE_COMMAND = "etcd-resize delete"
+FAILED_DELETION_PAGE = "docs/incidents/failed-deletion.md"
 FAILED_DELETION_REMEDY = (
     f"run {DELETE_COMMAND}, which finishes the deletion, or first says how to save the data."
     f" See {FAILED_DELETION_PAGE}"
@@ -79,7 +81,8 @@ def shorten_message(text: str, limit: int) -> str:
         for clause in _CLAUSE_PATTERN.finditer(line)
         if _COMMAND_PATTERN.search(clause[0])
     ]
-    shortened, position = line[:head_length], head_length
+    shortened = line[:head_length]
+    position = head_length
     for start, end in sorted([*spans, (len(line) - (limit - 3 - head_length), len(line))]):
         shortened += f"...{line[start:end]}" if start > position else line[position:end]
         position = max(position, end)
@@ -198,7 +201,8 @@ class Missing(Refused):
     Callers must not draw conclusions about the cluster from the missing objects. Nothing has been changed.
     """
 
-    kind, command = "missing", REPAIR_COMMAND
+    kind = "missing"
+    command = REPAIR_COMMAND
 
     def __init__(self, *keys: str) -> None:
         self.keys = tuple(sorted(keys))

@@ -105,7 +105,8 @@ class Gate:
             raise Retryable(verdict.reason, verdict.remedy)
         if not (disruption.needs_lock and self._is_lock_accessible):
             return
-        now, members = self.clock.time(), tuple(member.id for member in disruption.members)
+        now = self.clock.time()
+        members = tuple(member.id for member in disruption.members)
         try:
             lock = self._read_lock()
             renewed = replace(lock, until=now + LEASE_SECONDS, step_started_at=now, members=members)
@@ -119,7 +120,8 @@ class Gate:
     def _acquire_lock(self) -> None:
         """Take the lock if it is free or may be overtaken. Raises LockHeld otherwise."""
         while not self._has_lock:
-            previous, now = self._read_lock(), self.clock.time()
+            previous = self._read_lock()
+            now = self.clock.time()
             is_foreign = previous.until > now and not (previous.is_stack_event and self.is_stack_event)
             if is_foreign and not self.may_overtake():
                 raise self._build_refusal(previous)

@@ -107,11 +107,9 @@ def format_event(event: StackEvent, cluster: str, *, is_rolling_back: bool = Fal
 
     Shown are failures, rollbacks, the validation of the settings, and the creation and deletion of instances.
     """
-    status, resource_type, physical_id = (
-        event["ResourceStatus"],
-        event["ResourceType"],
-        event["PhysicalResourceId"],
-    )
+    status = event["ResourceStatus"]
+    resource_type = event["ResourceType"]
+    physical_id = event["PhysicalResourceId"]
     if list(filter_root_cause_failure_events([event])):
         return f"{event['LogicalResourceId']} failed: {extract_error_message(event)}"
     if physical_id == event["StackId"]:

@@ -110,7 +110,8 @@ def _collect_failures(
     for event in sorted(
         filter_root_cause_failure_events(operation), key=lambda failure: failure["Timestamp"]
     ):
-        child, nested_failures = event["PhysicalResourceId"], list[StackFailure]()
+        child = event["PhysicalResourceId"]
+        nested_failures = list[StackFailure]()
         if event["ResourceType"] == STACK_RESOURCE_TYPE and child and child != event["StackId"]:
             child_events = [
                 event for event in iter_stack_events(cloudformation, child) if event["Timestamp"] >= since

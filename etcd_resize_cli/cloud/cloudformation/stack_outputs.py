@@ -33,7 +33,9 @@ class DerivedOutputs(Mapping[str, str]):
         parameters: StackParameters,
         fetch_template: Callable[[], Mapping[str, Any]],
     ) -> None:
-        self._account, self._stack_id, self._parameters = account, stack_id, parameters
+        self._account = account
+        self._stack_id = stack_id
+        self._parameters = parameters
         self._fetch_template = fetch_template
         self._values: dict[str, str] = {}
         """The values that were found. The others are looked up again, because a repair may restore the state."""

@@ -245,11 +245,9 @@ def find_deleted_failed_stack(account: Account, name: str) -> Stack | None:
 
 def _parse_stack_description(account: Account, description: Mapping[str, Any]) -> Stack:
     """Convert a description from DescribeStacks. If it has no outputs, they are derived when they are used."""
-    stack_id, status, parameters = (
-        description["StackId"],
-        StackStatus(description["StackStatus"]),
-        StackParameters(parse_stack_parameters(description)),
-    )
+    stack_id = description["StackId"]
+    status = StackStatus(description["StackStatus"])
+    parameters = StackParameters(parse_stack_parameters(description))
     outputs: Mapping[str, str] = {
         output["OutputKey"]: output.get("OutputValue", "") for output in description.get("Outputs", [])
     }

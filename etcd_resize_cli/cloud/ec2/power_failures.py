@@ -48,7 +48,8 @@ def classify_error(error: BaseException) -> str:
         return "" if last_error else TIMEOUT_CODE
     if not isinstance(error, ClientError):
         return ""
-    code, status = get_error_code(error), error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
+    code = get_error_code(error)
+    status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
     is_server_error = status >= HTTPStatus.INTERNAL_SERVER_ERROR and code != "RequestLimitExceeded"
     return code if is_server_error or code == INSUFFICIENT_CAPACITY_CODE else ""
 

@@ -49,8 +49,10 @@ class StepReader:
 
     def __init__(self, account: Account, *, includes_waits: bool = False) -> None:
         """Create the reader. Pass ``includes_waits`` if no spinner shows ``wait_reason``."""
-        self._account, self._includes_waits = account, includes_waits
-        self._returned_wait, self._next_wait_at = "", 0
+        self._account = account
+        self._includes_waits = includes_waits
+        self._returned_wait = ""
+        self._next_wait_at = 0
         self._seen_lines: set[tuple[int, str]] = set()
         self.wait_reason = ""
         """What the function was waiting for in the last line that was read, if anything."""

@@ -38,7 +38,8 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
     ``name`` is the short name that ``etcd-resize logs`` uses. Raise CommandError if the function fails or does not
     exist.
     """
-    client, function = account.client("lambda"), f"{stack.name}-etcd-{name}"
+    client = account.client("lambda")
+    function = f"{stack.name}-etcd-{name}"
     try:
         response = client.invoke(FunctionName=function, Payload=json.dumps(event))
     except client.exceptions.ResourceNotFoundException as missing:

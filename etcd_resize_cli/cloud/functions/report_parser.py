@@ -55,7 +55,7 @@ def parse_report(document: Mapping[str, Any]) -> HealthReport:
         if step not in {"", "off"}
     ]
     problems, warnings = (map(_parse_legacy_message, texts) for texts in (report.problems, report.warnings))
-    return replace(report, findings=ReportedFindings((*problems,), (*warnings, *steps)))
+    return replace(report, findings=ReportedFindings(tuple(problems), (*warnings, *steps)))
 
 
 def _recognize_split_brain(report: HealthReport) -> HealthReport:

@@ -16,7 +16,8 @@ from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY, STACK_NA
 
 Statement = dict[str, Any]
 
-READ_ONLY_POLICY, ON_CALL_POLICY = "read-only", "on-call"
+READ_ONLY_POLICY = "read-only"
+ON_CALL_POLICY = "on-call"
 MAX_MANAGED_POLICY_LENGTH = 6144
 """IAM's limit, without whitespace (https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_iam-quotas.html)."""
 IMPORT_DENIAL: Statement = {

@@ -23,7 +23,8 @@ from etcd_resize_cli.cloud.session.account import Account
 
 ROLE_NAME, ROLE_STACK_NAME = "etcd-resize", "etcd-resize-role"
 """The names of the default role and of its stack."""
-ROLE_TEMPLATE_NAME, PREFIX_ROLE_TEMPLATE_NAME = "role.yaml", "prefix-role.yaml"
+ROLE_TEMPLATE_NAME = "role.yaml"
+PREFIX_ROLE_TEMPLATE_NAME = "prefix-role.yaml"
 BOUNDARY_PARAMETER = "PermissionsBoundary"
 """The cluster stack's parameter for the permissions boundary. The service role creates only roles with its boundary."""
 ROLE_COMMAND = "etcd-resize role"

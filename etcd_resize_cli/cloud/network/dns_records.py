@@ -79,7 +79,8 @@ def read_records(account: Account, stack: Stack) -> list[DnsRecord] | str:
 
     If the hosted zone was deleted, return its ID instead. If the records cannot be read, return an empty string.
     """
-    zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
+    zone = stack.outputs.get("HostedZoneId")
+    domain = stack.outputs.get("Domain")
     if not (zone and domain):
         return ""
     try:
@@ -93,7 +94,8 @@ def build_domain_records(
     stack: Stack, member_stacks: Iterable[Stack], records: Iterable[DnsRecord]
 ) -> DomainRecords:
     """Combine the records in a cluster's domain with the members that its nested stacks describe."""
-    zone, domain = stack.outputs["HostedZoneId"], stack.outputs["Domain"]
+    zone = stack.outputs["HostedZoneId"]
+    domain = stack.outputs["Domain"]
     members = {
         MemberNames(zone, domain, desired.name, nested.parameters["Colour"], desired.identity.address): nested
         for nested in member_stacks

@@ -40,9 +40,11 @@ def choose_network_parameters(
 
     Raise CommandError with a remedy if a cluster cannot run in that VPC.
     """
-    ec2, notes = account.client("ec2"), list[str]()
+    ec2 = account.client("ec2")
+    notes = list[str]()
     network = _describe_and_validate_vpc(account, vpc)
-    vpc_filter, owner = [{"Name": "vpc-id", "Values": [network["VpcId"]]}], network["OwnerId"]
+    vpc_filter = [{"Name": "vpc-id", "Values": [network["VpcId"]]}]
+    owner = network["OwnerId"]
     extra_parameters: dict[str, str] = {"InstanceType": instance_type} if instance_type else {}
     if is_shared_vpc := bool(vpc) and owner != account.account_id:
         notes.append(

@@ -47,7 +47,8 @@ def audit_rules(
         return RuleAudit()
     evaluator = TemplateEvaluator(template, {**stack.parameters, **physical_ids, "AWS::NoValue": ""})
     try:
-        required, actual = list_required_rules(evaluator, groups), _fetch_rules(account, groups)
+        required = list_required_rules(evaluator, groups)
+        actual = _fetch_rules(account, groups)
     except LOOKUP_ERRORS as error:
         if isinstance(error, BotoCoreError | ClientError):
             denials.record_failure("check the rules of the security groups", error)
@@ -78,7 +79,7 @@ def _fetch_rules(account: Account, groups: Collection[str]) -> dict[tuple[str, D
             for permission in group[key]
             for rule in parse_permission(group["GroupId"], direction, permission)
         ]
-        for group in account.client("ec2").describe_security_groups(GroupIds=[*groups])["SecurityGroups"]
+        for group in account.client("ec2").describe_security_groups(GroupIds=list(groups))["SecurityGroups"]
         for direction, key in RESPONSE_KEYS.items()
         if key in group
     }
@@ -97,5 +98,5 @@ def _fetch_address_ranges(account: Account, stack: Stack, rules: Collection[Rule
             if "CidrBlock" in subnet
         }
         own_ranges = [subnets[subnet] for subnet in stack.parameters.subnets]
-        return {str(rule.peer): own_ranges if rule.peer_name else [*subnets.values()] for rule in rules}
+        return {str(rule.peer): own_ranges if rule.peer_name else list(subnets.values()) for rule in rules}
     return {}

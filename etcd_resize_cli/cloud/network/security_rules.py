@@ -14,11 +14,14 @@ from typing import Any, Literal
 from etcd_resize.model.membership import CLIENT_PORT
 from etcd_resize_cli.templates import TemplateEvaluator
 
-SECURITY_GROUP_TYPE, INGRESS_RULE_TYPE = "AWS::EC2::SecurityGroup", "AWS::EC2::SecurityGroupIngress"
+SECURITY_GROUP_TYPE = "AWS::EC2::SecurityGroup"
+INGRESS_RULE_TYPE = "AWS::EC2::SecurityGroupIngress"
 MEMBER_GROUP, FUNCTION_GROUP = "MemberSecurityGroup", "ProviderSecurityGroup"
 """The logical IDs of the stack's security groups, which are the same in all releases."""
-ALL_PORTS, ALL_ADDRESSES = range(65536), IPv4Network("0.0.0.0/0")
-HTTPS_PORTS, S3_PEER = range(443, 444), "S3"
+ALL_PORTS = range(65536)
+ALL_ADDRESSES = IPv4Network("0.0.0.0/0")
+HTTPS_PORTS = range(443, 444)
+S3_PEER = "S3"
 
 Direction = Literal["ingress", "egress"]
 AddressRanges = Mapping[str, Collection[IPv4Network]]
@@ -65,7 +68,8 @@ def list_required_rules(template: TemplateEvaluator, groups: Mapping[str, str]) 
     inbound = []
     for definition in _list_ingress_definitions(template):
         rule = {name: template.evaluate(value) for name, value in definition.items()}
-        source, cidr = rule.get("SourceSecurityGroupId", ""), rule.get("CidrIp")
+        source = rule.get("SourceSecurityGroupId", "")
+        cidr = rule.get("CidrIp")
         if rule["GroupId"] in groups and rule["IpProtocol"] == "tcp" and (source or cidr):
             peer = source or IPv4Network(cidr, strict=False)
             inbound.append(
@@ -132,6 +136,6 @@ def _may_include_peer(
         return bool(allowed)
     if peer in allowed or any(str(entry).startswith("pl-") for entry in allowed):
         return True
-    networks = [*collapse_addresses(entry for entry in allowed if isinstance(entry, IPv4Network))]
+    networks = list(collapse_addresses(entry for entry in allowed if isinstance(entry, IPv4Network)))
     needed = [peer] if isinstance(peer, IPv4Network) else ranges.get(peer, ())
     return bool(networks) and all(any(map(subnet.subnet_of, networks)) for subnet in needed)

@@ -24,7 +24,8 @@ def list_snapshots(account: Account, stack: Stack) -> dict[str, str]:
     The saved databases of diverged members come before all others, so that the last entry is a snapshot of the cluster.
     The offset from UTC follows the time without a space, because scripts count the columns.
     """
-    bucket, prefix = stack.get_output("SnapshotsBucket"), f"{stack.cluster_name}/snapshots/"
+    bucket = stack.get_output("SnapshotsBucket")
+    prefix = f"{stack.cluster_name}/snapshots/"
     objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
     sorted_objects = sorted((entry["LastModified"], entry["Key"], entry["Size"]) for entry in objects)
     sorted_objects.sort(key=lambda entry: not is_split_snapshot(entry[1]))

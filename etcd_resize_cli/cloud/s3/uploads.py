@@ -71,10 +71,8 @@ def ensure_upload_bucket(account: Account, echo: Callable[[str], None], role_pre
 
     Raise ClientError if another account owns a bucket of that name.
     """
-    s3, name = (
-        account.client("s3"),
-        format_upload_bucket_name(account.account_id, account.region, role_prefix),
-    )
+    s3 = account.client("s3")
+    name = format_upload_bucket_name(account.account_id, account.region, role_prefix)
     try:
         s3.head_bucket(Bucket=name, ExpectedBucketOwner=account.account_id)
     except ClientError as error:
@@ -116,10 +114,8 @@ def _require_tls(account: Account, bucket: str, echo: Callable[[str], None]) -> 
 def _put_object_if_missing(
     account: Account, bucket: str, key: str, content: bytes, echo: Callable[[str], None]
 ) -> None:
-    s3, location = (
-        account.client("s3"),
-        {"Bucket": bucket, "Key": key, "ExpectedBucketOwner": account.account_id},
-    )
+    s3 = account.client("s3")
+    location = {"Bucket": bucket, "Key": key, "ExpectedBucketOwner": account.account_id}
     try:
         s3.head_object(**location)
     except ClientError as error:

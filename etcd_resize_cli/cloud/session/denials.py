@@ -67,7 +67,8 @@ def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any
     if match := IAM_MESSAGE_PATTERN.search(message):
         action, resource = match.groups("")
     else:
-        action, resource = get_iam_action(model.service_model.service_name, model.name), ""
+        action = get_iam_action(model.service_model.service_name, model.name)
+        resource = ""
         message = f"{message} (the call needs {action})"
     denial = Denial(describe_purpose(action, resource or context.get("s3_arn", "")), action)
     error["Message"], parsed[RESPONSE_KEY] = message, denial
@@ -87,7 +88,8 @@ class skip_on_error:  # noqa: N801 - It is used like contextlib.suppress.
     """
 
     def __init__(self, purpose: str, *other_errors: type[Exception], warn_if_denied: bool = True) -> None:
-        self._purpose, self._warn_if_denied = purpose, warn_if_denied
+        self._purpose = purpose
+        self._warn_if_denied = warn_if_denied
         self._errors = (BotoCoreError, ClientError, *other_errors)
 
     def __enter__(self) -> None:
@@ -125,7 +127,8 @@ def format_denial(error: BaseException) -> str:
     response = _get_response(error)
     if not (denial := response.get(RESPONSE_KEY)):
         return ""
-    message, advice = response["Error"]["Message"], f"See {PAGE}"
+    message = response["Error"]["Message"]
+    advice = f"See {PAGE}"
     if SERVICE_CONTROL_POLICY_MESSAGE in message and denial.action == "s3:PutObject":
         advice = (
             "Your organization denies it, so no IAM policy can grant it. Its policy may demand an encryption header,"

@@ -36,7 +36,8 @@ class _Outage:
     """The retries of one call, from its first failure on."""
 
     def __init__(self, timeout_seconds: float) -> None:
-        self._timeout_seconds, self._deadline = timeout_seconds, time.monotonic() + timeout_seconds
+        self._timeout_seconds = timeout_seconds
+        self._deadline = time.monotonic() + timeout_seconds
         self._is_announced = False
 
     def admit_retry(self, error: BaseException) -> bool:

@@ -97,7 +97,8 @@ def collect_preflight_warnings(account: Account, name: str, requested: Mapping[s
         if (stack := find_stack(account, name)) and stack.was_created:
             return []
     network_checks = (_check_instance_type_in_zones, _check_dns_conflicts) if "VpcId" in requested else ()
-    values, before = StackParameters(get_parameter_defaults()) | requested, StackParameters()
+    values = StackParameters(get_parameter_defaults()) | requested
+    before = StackParameters()
     try:
         check_new_stack_settings(name, requested)
     except (InvalidRequest, Refused) as error:
@@ -190,7 +191,8 @@ def _check_vcpu_headroom(
     """Yield a problem if, after the change, the vCPU quota is too small to replace all members at once."""
     if all(values.get(key) == before.get(key) for key in ("ClusterSize", "InstanceType", "RefreshDays")):
         return
-    size, previous_size = values.size, len(before.member_names)
+    size = values.size
+    previous_size = len(before.member_names)
     if size < previous_size:  # The members that leave still run, so the usage says little about later.
         return
     demand = quota.Demand(values.instance_type, size, previous_size, replaced=())
@@ -207,9 +209,11 @@ def _check_instance_type_in_zones(
         values, before, "SubnetIds", "InstanceType", "ClusterSize"
     ):
         return
-    ec2, instance_type = account.client("ec2"), values.instance_type
+    ec2 = account.client("ec2")
+    instance_type = values.instance_type
     zones = networks.list_zones_offering_instance_type(account, instance_type)
-    size, current_size = values.size, len(before.member_names)
+    size = values.size
+    current_size = len(before.member_names)
     subnets = values.subnets
     first_new_index = (
         0 if _has_any_parameter_changed(values, before, "SubnetIds", "InstanceType") else current_size
@@ -231,9 +235,9 @@ def _check_size_survives_zone_loss(
 ) -> Iterator[Problem]:
     """Yield a problem if the quorum of a new size depends on one zone, and that of a neighbouring size does not."""
     is_new_size = _has_any_parameter_changed(values, before, "ClusterSize") and values.size in MEMBER_NUMBERS
-    if not is_new_size or values.existing_endpoints or len({*values.subnets}) < MIN_FAULT_TOLERANT_VOTERS:
+    if not is_new_size or values.existing_endpoints or len(set(values.subnets)) < MIN_FAULT_TOLERANT_VOTERS:
         return
-    described = account.client("ec2").describe_subnets(SubnetIds=sorted({*values.subnets}))["Subnets"]
+    described = account.client("ec2").describe_subnets(SubnetIds=sorted(set(values.subnets)))["Subnets"]
     zones_by_subnet = {subnet["SubnetId"]: subnet["AvailabilityZone"] for subnet in described}
     *zones, next_zone = (
         zones_by_subnet.get(subnet, "") for subnet in islice(cycle(values.subnets), values.size + 1)
@@ -254,7 +258,8 @@ def _check_image_is_parameter(
     account: Account, _: str, values: StackParameters, before: StackParameters
 ) -> Iterator[Problem]:
     """Yield a problem if ``ImageId`` is set to the ID of an image. A custom template may take such an ID."""
-    image, takes_parameter = values.image_parameter, not before or "/" in before.image_parameter
+    image = values.image_parameter
+    takes_parameter = not before or "/" in before.image_parameter
     if (
         takes_parameter
         and image.startswith("ami-")

@@ -92,7 +92,8 @@ def compute_instances_to_launch(before: StackParameters, after: StackParameters)
     ``before`` is empty for a new stack. A new ``InstanceType`` alone launches nothing, because it applies only to
     new members.
     """
-    size, previous_size = after.size, len(before.member_names)
+    size = after.size
+    previous_size = len(before.member_names)
     staying = range(1, min(size, previous_size) + 1)
     replaced = tuple(
         map(after.format_member_name, preview.find_replaced_member_numbers(before, after, staying))
@@ -174,7 +175,7 @@ def _find_suitable_instance_type(
         subnets = ec2.describe_subnets(SubnetIds=parameters.subnets)["Subnets"] if parameters.subnets else []
         zones = {subnet["AvailabilityZone"] for subnet in subnets}
         for candidate in candidates.get(_read_image_architecture(account, parameters.image_parameter), ()):
-            if (offered := list_zones_offering_instance_type(account, candidate)) and zones <= {*offered}:
+            if (offered := list_zones_offering_instance_type(account, candidate)) and zones <= set(offered):
                 return candidate
     return None
 
@@ -203,7 +204,8 @@ def check_free_plan(
         return ""
     if account_plan.read_account_plan(account) != "free":
         return ""
-    eligible, layout = account_plan.list_free_plan_types(account), ""
+    eligible = account_plan.list_free_plan_types(account)
+    layout = ""
     candidates = {
         architecture: [name for name in names if name in eligible]
         for architecture, names in FREE_PLAN_TYPES.items()
@@ -323,7 +325,9 @@ def _suggest_layout(
     """
     if not room:
         return ""
-    overrides, description, verdict = {}, [], ""
+    overrides = {}
+    description = []
+    verdict = ""
     if instance_type:
         overrides["InstanceType"] = instance_type
         description.append(instance_type + type_details)

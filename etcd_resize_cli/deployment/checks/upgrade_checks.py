@@ -89,10 +89,8 @@ def append_checksum_to_version_if_needed(
             f" then run etcd-resize upgrade {name}#sha256=<the digest>"
         )
     source = f"{releases.RELEASE_URL_TEMPLATE.format(version=name)}/{releases.CHECKSUMS_FILE}"
-    checksums_by_architecture, architecture = (
-        published.fetch_checksums(name),
-        replacement.get_cpu_architecture(account, stack),
-    )
+    checksums_by_architecture = published.fetch_checksums(name)
+    architecture = replacement.get_cpu_architecture(account, stack)
     if architecture not in checksums_by_architecture:
         raise CommandError(
             f"{source} has no archive for Linux on {architecture or 'the unknown architecture of the members'}:"

@@ -114,7 +114,8 @@ def estimate_member_and_snapshot_costs(parameters: StackParameters) -> Iterator[
 
     Each snapshot is assumed to have 1 GB. Those of a ``cron`` schedule are left out.
     """
-    size, instance = parameters.size, parameters.instance_type
+    size = parameters.size
+    instance = parameters.instance_type
     price = (get_hourly_price(instance) or 0.0) * HOURS_PER_MONTH
     yield f"instances, `{instance}`, ${price:.2f} each", size * price
     volume = parameters.volume_gib * VOLUME_GB_PRICE
@@ -156,7 +157,8 @@ def estimate_monitoring_costs(parameters: StackParameters, watch_resources: Temp
 
     ``watch_resources`` are the resources of watch.yaml.
     """
-    size, all_metrics = parameters.size, parameters.cloudwatch_metrics == "all"
+    size = parameters.size
+    all_metrics = parameters.cloudwatch_metrics == "all"
     conditions = {"Heals": parameters.heals_members, "Refreshes": parameters.refreshes_members}
     resource_types = [
         resource["Type"]

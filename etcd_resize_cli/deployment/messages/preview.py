@@ -67,7 +67,8 @@ def summarize_option_changes(before: Mapping[str, Any], request: Mapping[str, An
 
     Both arguments have the keys of a CreateChangeSet request. An option that ``request`` omits stays as it is.
     """
-    old, new = _flatten_options(before), _flatten_options({**before, **request})
+    old = _flatten_options(before)
+    new = _flatten_options({**before, **request})
     for name in sorted(old.keys() | new.keys()):
         if old.get(name) != new.get(name):
             yield f"{name}: {old.get(name, 'none')} → {new.get(name, 'none')}"
@@ -83,7 +84,8 @@ def format_cost_estimate(
     stages = [
         StackParameters(defaults) | parameters for parameters in ([before, after] if before else [after])
     ]
-    totals, omissions = [], ""
+    totals = []
+    omissions = ""
     if any(values.snapshot_rate.startswith("cron") for values in stages):
         # Both prices omit the snapshots, so that they can be compared.
         stages = [values | {"SnapshotRate": "off"} for values in stages]
@@ -117,9 +119,10 @@ def find_replaced_member_numbers(
         for number in numbers
         if before.get_values_that_replace_member(number) != after.get_values_that_replace_member(number)
     }
-    old, new = before.automatic_replacement, after.automatic_replacement
+    old = before.automatic_replacement
+    new = after.automatic_replacement
     if new.number > old.number:
-        replaced |= {*(new.members or numbers)}
+        replaced |= set(new.members or numbers)
     return sorted(replaced.intersection(numbers))
 
 

@@ -33,7 +33,8 @@ EFFECTS_OF_EMPTYING = {
 
 def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
     """Yield a description of each risk that an update of a stack to the ``requested`` parameters has."""
-    before, after = stack.parameters, stack.parameters | requested
+    before = stack.parameters
+    after = stack.parameters | requested
     if before.has_size and after.has_size and after.size < min(before.size, SMALLEST_REDUNDANT_SIZE):
         yield (
             f"{stack.name} shrinks from {before.size} members to {after.size}, which leaves no redundancy"
@@ -99,14 +100,16 @@ def replaces_all_members(stack: Stack, requested: Mapping[str, str]) -> bool:
 
 def list_replaced_members(stack: Stack, requested: Mapping[str, str]) -> list[str]:
     """Return the names of the members that get a new instance in an update to the ``requested`` parameters."""
-    after, staying = stack.parameters | requested, _list_staying_numbers(stack, requested)
+    after = stack.parameters | requested
+    staying = _list_staying_numbers(stack, requested)
     numbers = find_replaced_member_numbers(stack.parameters, after, staying) if staying else []
-    return [*map(stack.parameters.format_member_name, numbers)]
+    return list(map(stack.parameters.format_member_name, numbers))
 
 
 def _list_staying_numbers(stack: Stack, requested: Mapping[str, str]) -> range:
     """Return the numbers of the members that the stack has before and after an update, or none for an invalid size."""
-    before, after = stack.parameters, stack.parameters | requested
+    before = stack.parameters
+    after = stack.parameters | requested
     return range(1, min(before.size, after.size) + 1) if before.has_size and after.has_size else range(0)
 
 
@@ -118,10 +121,8 @@ def describe_type_risk(
     If the stored ``state`` cannot be read, any other type than that of the stack's parameter is announced.
     """
     old_type = stack.parameters.instance_type
-    new_type, replaced = (
-        (stack.parameters | requested).instance_type,
-        list_replaced_members(stack, requested),
-    )
+    new_type = (stack.parameters | requested).instance_type
+    replaced = list_replaced_members(stack, requested)
     settings = {managed.instance: managed.launch_settings for managed in state.members} if state else {}
     for instance in instances:
         launch_type = settings.get(instance.id, {}).get("InstanceType", "") if state else old_type
@@ -166,7 +167,7 @@ def describe_data_risk(report: HealthReport) -> Iterator[str]:
     """
     diverged = [divergence.member for divergence in report.divergences or ()]
     unlisted = report.list_affected_members("stray") if len(report.members) == 1 else []
-    if names := sorted({*diverged, *unlisted} - {*report.abandoned}):
+    if names := sorted({*diverged, *unlisted} - set(report.abandoned)):
         yield f"{', '.join(names)} may have writes that the cluster lacks. This change discards them ({SPLIT_HELP})."
 
 

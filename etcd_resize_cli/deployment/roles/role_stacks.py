@@ -100,7 +100,8 @@ def create_or_update_role(
     prefix: str = "",
 ) -> ServiceRole:
     """Create a service role, or update it to this release. Omitted parameters and tags keep their values."""
-    name, role = format_role_name(prefix), find_service_role(account, prefix)
+    name = format_role_name(prefix)
+    role = find_service_role(account, prefix)
     template = release_files.load_template(_get_template_name(prefix))
     declared = {
         key: value["Type"]
@@ -152,7 +153,8 @@ def delete_role(
     A region whose stacks cannot be listed may contain such a stack, so it also prevents the deletion, unless the user
     chooses to ignore it. ``global_options`` is added to the command that the error suggests.
     """
-    name, role = format_role_name(prefix), find_service_role(account, prefix)
+    name = format_role_name(prefix)
+    role = find_service_role(account, prefix)
     command = f"{ROLE_COMMAND} --prefix {prefix}" if prefix else ROLE_COMMAND
     if role is None:
         raise CommandError(f"there is no role {name} in this account")
@@ -197,7 +199,8 @@ def _find_stacks(
 
     Return the name and region of each stack, and the error of each region whose stacks cannot be listed.
     """
-    stacks, errors_by_region = list[str](), dict[str, str]()
+    stacks = list[str]()
+    errors_by_region = dict[str, str]()
     for description in account.client("ec2").describe_regions()["Regions"]:
         region = description["RegionName"]
         try:
@@ -229,7 +232,7 @@ def _deploy_role_stack(
         "TemplateBody": body or render_role_template(prefix),
         "Capabilities": ["CAPABILITY_NAMED_IAM"],
         "Parameters": build_update_parameters(
-            requested, {*declared} & {*(stack.parameters if stack else ())}
+            requested, set(declared) & set(stack.parameters if stack else ())
         ),
     }
     if tags:
@@ -259,7 +262,8 @@ def _deploy_role_stack(
 
 
 def _delete_role_stack(account: Account, stack_id: str) -> None:
-    client, watcher = account.client("cloudformation"), StackWatcher(account, get_stack(account, stack_id))
+    client = account.client("cloudformation")
+    watcher = StackWatcher(account, get_stack(account, stack_id))
     client.update_termination_protection(StackName=stack_id, EnableTerminationProtection=False)
     client.delete_stack(StackName=stack_id)
     if watcher.wait_for_completion() != StackStatus.DELETE_COMPLETE:

@@ -102,7 +102,8 @@ def _correct_parameters_of_another_role(
     A new stack inherits the parameters of a failed attempt or of a lost stack, which may have had another role. The
     boundary of that role is cleared.
     """
-    old_prefix, prefix = requested.get(PREFIX_PARAMETER, ""), role.prefix if role else ""
+    old_prefix = requested.get(PREFIX_PARAMETER, "")
+    prefix = role.prefix if role else ""
     if not old_prefix and not prefix:
         return {}
     has_old_boundary = is_generated_boundary(requested.get(BOUNDARY_PARAMETER, ""), old_prefix)
@@ -149,13 +150,15 @@ def _require_within_reach(role: ServiceRole, values: Mapping[str, str]) -> None:
     What a boundary of the account's own allows is unknown, so it is left to AWS to deny a call.
     """
     unreachable = (
-        [*role.reach.find_unreachable_values(values)] if role.prefix and role.has_generated_boundary else []
+        list(role.reach.find_unreachable_values(values))
+        if role.prefix and role.has_generated_boundary
+        else []
     )
     if not unreachable:
         return
     entries: dict[str, list[str]] = {}
     for _, role_parameter, entry in unreachable:
-        entries.setdefault(role_parameter, [*role.named_resources.get(role_parameter, ())]).append(entry)
+        entries.setdefault(role_parameter, list(role.named_resources.get(role_parameter, ()))).append(entry)
     assignments = [f"{name}={','.join(dict.fromkeys(items))}" for name, items in entries.items()]
     command = f"{ROLE_COMMAND} {format_command('--prefix', role.prefix, *assignments)}"
     denied = ", ".join(f"{name}={values[name]}" for name, _, _ in unreachable)
@@ -178,7 +181,8 @@ def choose_service_role_and_prepare_stack(
     update. If no role can be used, print a warning. Raise CommandError if the role is older than the release that
     the stack will have, because the role may lack permissions.
     """
-    account, requested_values = changer.account, dict(requested or {})
+    account = changer.account
+    requested_values = dict(requested or {})
     stack = find_stack(account, changer.name)
     created_stack = stack if stack and stack.was_created else None
     failed_stack = None if created_stack else stack or find_deleted_failed_stack(account, changer.name)
@@ -255,10 +259,8 @@ def get_missing_role_parameters(account: Account, name: str) -> dict[str, str]:
     """Return those of the parameters ``PermissionsBoundary`` and ``RolePrefix`` that the stack's service role needs."""
     with suppress(ClientError):  # A role that cannot be read is not used.
         stack = find_stack(account, name)
-        role, created_stack = (
-            find_role_for_stack(account, name, stack),
-            stack if stack and stack.was_created else None,
-        )
+        role = find_role_for_stack(account, name, stack)
+        created_stack = stack if stack and stack.was_created else None
         return dict(choose_service_role(role, "", created_stack, {}).parameters)
     return {}
 

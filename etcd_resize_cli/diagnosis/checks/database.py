@@ -93,7 +93,8 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
     if is_full:
         text = "alarm NOSPACE: the database is full, so clients can only read and delete"
     finding = Finding("no-space", text, severity=Severity.OUTAGE if is_full else Severity.WARNING)
-    own_addresses, quota = {managed.address for managed in report.managed}, _get_smallest_own_quota(report)
+    own_addresses = {managed.address for managed in report.managed}
+    quota = _get_smallest_own_quota(report)
     foreign_names = [
         member.name
         for member in _find_members_with_too_much_data(report)
@@ -133,7 +134,9 @@ def check_database_fits_memory(situation: Situation) -> Iterator[Finding]:
     Only the bytes in use count, because a compaction does not read the free pages of the database file.
     """
     launch_types = {managed.address: managed.launch_type for managed in situation.report.managed}
-    names, descriptions, capacities = [], [], []
+    names = []
+    descriptions = []
+    capacities = []
     for member in situation.assessment.members:
         current_type = member.instance.instance_type if member.instance else ""
         instance_type = current_type or launch_types.get(member.address, "")
@@ -162,7 +165,8 @@ def check_database_fits_memory(situation: Situation) -> Iterator[Finding]:
 
 def _advise_more_memory(finding: Finding, situation: Situation, bytes_in_use: int) -> Finding:
     """Return the finding with the replacement that ends it. It also raises a quota that would soon need another one."""
-    parameters, report = situation.parameters, situation.report
+    parameters = situation.parameters
+    report = situation.report
     remedy = (
         "replace the members with an InstanceType that has more memory, or shrink the data"
         " (docs/guides/production.md#memory)"

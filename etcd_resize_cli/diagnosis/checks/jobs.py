@@ -56,7 +56,8 @@ def check_failed_jobs(situation: Situation) -> Iterator[Finding]:
             job, failure, situation.report
         ):
             continue
-        advice, logged_at = _ADVICE[job], datetime.fromtimestamp(failure.logged_at, UTC)
+        advice = _ADVICE[job]
+        logged_at = datetime.fromtimestamp(failure.logged_at, UTC)
         hours = int(failure.age_seconds // 3600) + 2
         remedy = failure.problem.remedy or look_up_runtime_remedy(failure.problem.text)
         yield Finding(

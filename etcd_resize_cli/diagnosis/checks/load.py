@@ -33,7 +33,8 @@ def attribute_to_history(finding: Finding, situation: Situation) -> Finding | No
 
     A larger quota would fill up again, because the history grows with the writes and not with the data.
     """
-    live, in_use = situation.report.live_data, max(member.db_in_use for member in situation.report.members)
+    live = situation.report.live_data
+    in_use = max(member.db_in_use for member in situation.report.members)
     if live is None or not is_filled_by_history(live, in_use):
         return None
     text = (

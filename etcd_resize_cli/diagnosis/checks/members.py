@@ -115,7 +115,8 @@ def find_removable_foreign_members(situation: Situation) -> list[AssessedMember]
 
 def check_foreign_members(situation: Situation) -> Iterator[Finding]:
     """Report each member that this stack did not add, unless it is a healthy voter."""
-    removable, size = find_removable_foreign_members(situation), len(situation.assessment.voters)
+    removable = find_removable_foreign_members(situation)
+    size = len(situation.assessment.voters)
     for member in situation.assessment.members:
         if member.name in situation.report.list_affected_members("split"):
             continue
@@ -124,7 +125,8 @@ def check_foreign_members(situation: Situation) -> Iterator[Finding]:
         state = "is not healthy" if member.is_responding else "does not answer"
         remedy = f"start it again. If it is lost, run etcdctl member remove {member.id}"
         if member.is_serving:
-            state, remedy = "is a learner", f"run etcdctl member promote {member.id}, or remove it"
+            state = "is a learner"
+            remedy = f"run etcdctl member promote {member.id}, or remove it"
         text = f"{member.name} ({member.id}) {state}, and the stack has not added it"
         if member.role == Role.VOTER and (needed := compute_quorum_size(size)) > compute_quorum_size(
             size - 1
@@ -204,7 +206,8 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
         ]
     if situation.assessment.unsaved_members or situation.assessment.needs_choice_of_data:
         futile = [member for member in futile if not member.divergence]
-    members, displaced = [member for member in futile if member.is_wanted], _list_displaced_names(situation)
+    members = [member for member in futile if member.is_wanted]
+    displaced = _list_displaced_names(situation)
     # A displaced member has a voting successor of the same name, which check_incomplete_rollback explains.
     members = [member for member in members if member.role != Role.ABSENT or member.name not in displaced]
     if members:
@@ -215,7 +218,7 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
             if member in situation.slowness.slow
         ]
         names = tuple(
-            sorted({member.name for member in (*members, *slow) if member.is_wanted} | {*displaced})
+            sorted({member.name for member in (*members, *slow) if member.is_wanted} | set(displaced))
         )
         killed = [member for member in members if member.cause and member.cause.kind == "out-of-memory"]
         action = Replace(names, sizing.suggest_larger_instance_type(situation.parameters) if killed else ())
@@ -331,7 +334,8 @@ def check_slow_leader(situation: Situation) -> Iterator[Finding]:
 
 def check_slow_members(situation: Situation) -> Iterator[Finding]:
     """Report each slow member, except for a leader that should step down, and the delays that have no known cause."""
-    slowness, leader = situation.slowness, situation.assessment.leader
+    slowness = situation.slowness
+    leader = situation.assessment.leader
     if not situation.report.has_quorum:
         return
     slow = [member for member in slowness.slow if not (slowness.successor and member == leader)]

@@ -37,7 +37,7 @@ def is_disowned(parameters: StackParameters, member_list: str, report: HealthRep
         return False
     addresses = {member.address for member in report.members}
     if not _shows_own_members(report):
-        addresses = {*map(parse_host, re.findall(r"peerURLs=([^\s,]+)", member_list))}
+        addresses = set(map(parse_host, re.findall(r"peerURLs=([^\s,]+)", member_list)))
     return bool(addresses) and addresses <= {managed.address for managed in report.managed}
 
 

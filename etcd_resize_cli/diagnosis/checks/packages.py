@@ -21,7 +21,8 @@ def find_unbuilt_functions(situation: Situation) -> Finding | None:
         "the stack's functions were deployed without their packages, so they can neither take a snapshot nor replace"
         " a member. That does not stop etcd"
     )
-    remedy, actions = "deploy a build", list[Action]([Subcommand(("deploy",))])
+    remedy = "deploy a build"
+    actions = list[Action]([Subcommand(("deploy",))])
     if situation.status.way_out == WayOut.CONTINUE_ROLLBACK:
         stack = ("--stack-name", situation.name)
         skip = ("--resources-to-skip", *situation.failed_resources) if situation.failed_resources else ()
@@ -33,5 +34,6 @@ def find_unbuilt_functions(situation: Situation) -> Finding | None:
             AwsCommand(("cloudformation", "wait", "stack-rollback-complete", *stack)),
         )
     elif blocker := next(check_stack_status(situation), None):
-        remedy, actions = "let the stack accept updates again, then deploy a build", list(blocker.actions)
+        remedy = "let the stack accept updates again, then deploy a build"
+        actions = list(blocker.actions)
     return Finding("unbuilt", text, remedy, tuple(actions))

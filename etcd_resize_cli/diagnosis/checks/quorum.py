@@ -102,7 +102,8 @@ def explain_why_repair_should_wait(situation: Situation) -> str:
 
     A rebuild revokes leases and can lose writes, and it neither opens a port nor frees a disk.
     """
-    report, voters = situation.report, situation.assessment.voters
+    report = situation.report
+    voters = situation.assessment.voters
     if not report.state or situation.assessment.quorum == Quorum.PRESENT or report.recovering:
         return ""
     if is_split_without_majority(situation):

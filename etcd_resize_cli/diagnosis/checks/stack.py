@@ -19,7 +19,8 @@ from etcd_resize_cli.stack_parameters import StackParameters
 
 OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
 """The name suffix of the stack's own members. Members that other stacks add through its function have other names."""
-PROVIDER_ERRORS_ALARM, MAINTENANCE_ERRORS_ALARM = "ProviderErrorsAlarm", "MaintenanceErrorsAlarm"
+PROVIDER_ERRORS_ALARM = "ProviderErrorsAlarm"
+MAINTENANCE_ERRORS_ALARM = "MaintenanceErrorsAlarm"
 HEALTH_SILENT_ALARM = "HealthSilentAlarm"
 ALARM_REMEDIES: dict[str, tuple[str, tuple[Action, ...]]] = {
     MAINTENANCE_ERRORS_ALARM: ("etcd-resize logs maintenance shows why", (SNAPSHOT,)),
@@ -103,7 +104,8 @@ def check_zone_tolerance(situation: Situation) -> Iterator[Finding]:
 
     Neither is the next command. The size is the user's choice, and the zone of a move may still be out of order.
     """
-    move, size = situation.layout_warning, situation.size_warning
+    move = situation.layout_warning
+    size = situation.size_warning
     if not (warning := move or size):
         return
     command = format_actions(parse_actions(warning.command), situation.options)

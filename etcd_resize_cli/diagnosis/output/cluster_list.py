@@ -132,7 +132,7 @@ class Table:
             return ["", *formatting.format_table([header, *lines])]
         if not self._widths:
             self._widths, lines = widths, [header, *lines]
-        elif (wider := [*map(max, self._widths, widths)]) != self._widths:
+        elif (wider := list(map(max, self._widths, widths))) != self._widths:
             self._widths, lines = wider, [(), header, *lines]
         return ["  ".join(map(str.ljust, line, [*self._widths, 0])).rstrip() for line in lines]
 
@@ -155,7 +155,7 @@ def print_clusters_and_check_all_healthy(
         if batch and not as_json:
             print(*table.render_rows(batch, names), sep="\n")
     if as_json:
-        print(json.dumps([*map(to_dict, sorted(rows))], indent=2))
+        print(json.dumps(list(map(to_dict, sorted(rows))), indent=2))
     elif not rows and not region_errors:
         print(f"There is no cluster in {'any region' if all_regions else account.region}.")
     elif get_terminal_width(sys.stdout):
@@ -180,7 +180,8 @@ def _query_clusters_and_yield_row_batches(
     The name of each stack is appended to ``names`` as soon as the stack is found. With ``--all-regions``, a message
     is appended to ``region_errors`` for each region whose stacks cannot be listed.
     """
-    deadline, ready = time.monotonic() + FIRST_BATCH_TIMEOUT_SECONDS, list[ClusterRow]()
+    deadline = time.monotonic() + FIRST_BATCH_TIMEOUT_SECONDS
+    ready = list[ClusterRow]()
     with ThreadPoolExecutor(MAX_THREADS) as pool:
 
         def submit_region_queries(region: str) -> Iterable[Future[ClusterRow | None]]:
@@ -227,7 +228,8 @@ def _fetch_cluster_row(
     Return None if the stack is not an etcd cluster. If a query fails, the row has the health ``unknown``.
     """
     options = replace(global_options, stack=stack.name).format_target()
-    release, situation = "", Situation(HealthReport())
+    release = ""
+    situation = Situation(HealthReport())
     try:
         body = account.client("cloudformation").get_template(StackName=stack.id)["TemplateBody"]
         # boto3 parses JSON templates.
@@ -246,7 +248,8 @@ def _fetch_cluster_row(
     except (BotoCoreError, ClientError, CommandError, YAMLError) as error:
         denials.dismiss(error)
         verdict = ClusterVerdict(situation, [findings.Finding("unknown", str(error))])
-    health, diagnosis = situation.report, verdict.findings
+    health = situation.report
+    diagnosis = verdict.findings
     command = "" if findings.needs_connection(diagnosis) else findings.choose_next_command(diagnosis, options)
     if not command and verdict.severity > findings.Severity.NOTICE:
         command = f"etcd-resize {options} status"  # ``status`` prints the reason.

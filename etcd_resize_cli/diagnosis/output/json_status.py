@@ -15,7 +15,9 @@ from etcd_resize_cli.diagnosis.verdict import ClusterVerdict
 
 def build_status_document(stack: str, verdict: ClusterVerdict) -> dict[str, Any]:
     """Return the health report, with what only the command knows, and with the diagnosis that ``status`` prints."""
-    situation, findings, report = verdict.situation, verdict.findings, verdict.situation.report
+    situation = verdict.situation
+    findings = verdict.findings
+    report = verdict.situation.report
     problems = [*_list_released_problems(situation), *map(str, verdict.problems)]
     warnings = [*_list_released_warnings(situation), *map(str, verdict.warnings)]
     document: dict[str, Any] = {}
@@ -28,10 +30,10 @@ def build_status_document(stack: str, verdict: ClusterVerdict) -> dict[str, Any]
             ],
         }
     return document | {
-        "text": [*dict.fromkeys((*report.text, *problems, *warnings))],
-        "problems": [*dict.fromkeys((*report.problems, *problems))],
-        "warnings": [*dict.fromkeys((*report.warnings, *warnings))],
-        "missing": [*map(to_dict, situation.resource_problems)],
+        "text": list(dict.fromkeys((*report.text, *problems, *warnings))),
+        "problems": list(dict.fromkeys((*report.problems, *problems))),
+        "warnings": list(dict.fromkeys((*report.warnings, *warnings))),
+        "missing": list(map(to_dict, situation.resource_problems)),
         "headline": format_health_headline(stack, verdict),
         "quorum": situation.assessment.quorum,
         "diagnosis": [serialize_finding(finding, situation.options) for finding in findings],
@@ -41,7 +43,7 @@ def build_status_document(stack: str, verdict: ClusterVerdict) -> dict[str, Any]
 
 def _list_released_problems(situation: Situation) -> list[str]:
     """Return the entries that release 0.11 has added to ``problems``, even if the diagnosis now omits them."""
-    return [*map(str, (*check_cluster_rules(situation), *situation.resource_problems))]
+    return list(map(str, (*check_cluster_rules(situation), *situation.resource_problems)))
 
 
 def _list_released_warnings(situation: Situation) -> list[str]:

@@ -38,7 +38,8 @@ def print_member_log(account: Account, stack: Stack, member: str, hours: float) 
     CommandError if the member does not exist, or if one of its instances cannot send its log.
     """
     response = _request_log_upload(account, stack, member, hours)
-    uploads, saved_logs = response["Logs"], _list_saved_logs(account, stack, member)
+    uploads = response["Logs"]
+    saved_logs = _list_saved_logs(account, stack, member)
     if not uploads and not saved_logs:
         raise CommandError(f"there is no member {member}: the members are {', '.join(response['Members'])}")
     since = datetime.now(UTC) - timedelta(hours=min(hours, log_keys.MAX_LOG_HOURS))

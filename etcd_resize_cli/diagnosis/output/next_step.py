@@ -57,4 +57,4 @@ def _select_top_findings(verdict: ClusterVerdict) -> list[Finding]:
         or (finding.severity > Severity.NOTICE and not (error and finding.text == error.text))
     ]
     fixable = [finding for finding in findings if finding.actions]
-    return [*dict.fromkeys((*findings[:1], *fixable[:1]))]
+    return list(dict.fromkeys((*findings[:1], *fixable[:1])))

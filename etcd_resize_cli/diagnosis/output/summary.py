@@ -32,8 +32,10 @@ MIB = 1024 * 1024
 
 def format_health_headline(stack: str, verdict: ClusterVerdict) -> str:
     """Return one sentence that states whether the cluster works, which follows from its most severe finding."""
-    situation, severity = verdict.situation, verdict.severity
-    report, assessment = situation.report, situation.assessment
+    situation = verdict.situation
+    severity = verdict.severity
+    report = situation.report
+    assessment = situation.assessment
     if not report.state:
         return f"{stack} has no health report."
     if report.is_login_rejected:
@@ -74,7 +76,8 @@ def format_next_step(verdict: ClusterVerdict) -> str:
 
     An obstacle applies only to the commands of its own finding. The remedies may still name others.
     """
-    findings, options = verdict.findings, verdict.situation.options
+    findings = verdict.findings
+    options = verdict.situation.options
     if not (command := choose_next_command(findings, options)):
         obstacle = next((finding.obstacle for finding in findings if finding.obstacle), "")
         return f"Some steps have to wait: {obstacle}." if obstacle else ""
@@ -108,7 +111,8 @@ def format_member_table(report: HealthReport, instances: Collection[MemberInstan
         return member.name or (instance.member if instance else member.id)
 
     for member in sorted(report.members, key=get_name):
-        name, instance = get_name(member), by_address.pop(member.address, None)
+        name = get_name(member)
+        instance = by_address.pop(member.address, None)
         rows.append(
             (
                 format_name(name),
@@ -158,7 +162,8 @@ def _format_image_age(member: ReportedMember) -> str:
 
     An AMI is shown as ``withdrawn`` if its age is unknown and a newer one exists.
     """
-    days, newer = member.image_days, member.newer_image
+    days = member.image_days
+    newer = member.newer_image
     age = f"{days:.0f} days" if days is not None else "withdrawn" if newer else "?"
     return f"{age}, newer exists" if newer else age
 

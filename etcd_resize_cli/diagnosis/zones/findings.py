@@ -78,7 +78,7 @@ def list_members_that_are_down(situation: Situation) -> list[str]:
     members = situation.assessment.members if situation.report.state else ()
     return sorted(
         {member.name for member in members if member.is_own and not member.is_serving}
-        & {*situation.stack_members}
+        & set(situation.stack_members)
     )
 
 
@@ -99,17 +99,13 @@ def find_zone_failures(observed: ZoneObservations) -> dict[str, ZoneFailure]:
 def _find_power_failures(observed: ZoneObservations) -> Iterator[ZoneFailure]:
     """Yield the evidence from instances that EC2 could not start or stop, as long as their members are down."""
     situation = observed.situation
-    down, refused_to_healing = (
-        list_members_that_are_down(situation),
-        situation.report.list_affected_members("capacity"),
-    )
+    down = list_members_that_are_down(situation)
+    refused_to_healing = situation.report.list_affected_members("capacity")
     for instance in situation.instances:
         if instance.member not in down:
             continue
-        failure, place = (
-            observed.power_failures.get(instance.id),
-            f"{instance.label} in the zone {instance.zone}",
-        )
+        failure = observed.power_failures.get(instance.id)
+        place = f"{instance.label} in the zone {instance.zone}"
         if instance.state == "stopped" and (
             instance.state_reason == f"Server.{INSUFFICIENT_CAPACITY_CODE}"
             or instance.member in refused_to_healing
@@ -160,7 +156,8 @@ def _find_launch_failures(observed: ZoneObservations) -> Iterator[tuple[str, Zon
 
 def diagnose_failed_zones(observed: ZoneObservations) -> list[Problem]:
     """Return the problems of members that are down in a failed zone, or that EC2 had no capacity to replace."""
-    situation, failures = observed.situation, find_zone_failures(observed)
+    situation = observed.situation
+    failures = find_zone_failures(observed)
     down = list_members_that_are_down(situation)
     if stranded := [member for member in down if observed.get_zone(member) in failures]:
         causes = [failures[zone] for zone in dict.fromkeys(map(observed.get_zone, stranded))]
@@ -193,7 +190,8 @@ def _suggest_move(
     observed: ZoneObservations, text: str, stranded: Sequence[str], down: Sequence[str]
 ) -> Problem:
     """Return the problem of the ``stranded`` members, with the command that brings them back elsewhere."""
-    failures, names = find_zone_failures(observed), format_command(*down)
+    failures = find_zone_failures(observed)
+    names = format_command(*down)
     lacks_capacity = all(failures[observed.get_zone(member)].is_lack_of_capacity for member in stranded)
     other_type = _suggest_instance_type(observed.situation) if lacks_capacity else ""
     resize_command = f"etcd-resize replace {names} {other_type}" if other_type else ""
@@ -234,7 +232,7 @@ def format_move_command(
     if not (zone := layout.choose_refuge_zone(stranded, failed_zones)):
         return ""
     choices = {member: layout.list_candidate_subnets(member, zone) for member in stranded}
-    if {*down} == {*stranded} or any(len(subnets) > 1 for subnets in choices.values()):
+    if set(down) == set(stranded) or any(len(subnets) > 1 for subnets in choices.values()):
         return f"etcd-resize replace {format_command(*down, '--zone', zone)}"
     assignments = layout.format_assignments({member: subnets[0] for member, subnets in choices.items()})
     return " ".join(("etcd-resize replace", *down, *assignments))
@@ -304,9 +302,9 @@ def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem 
         return None
     command = " && ".join(
         f"etcd-resize replace {' '.join(sorted(member for member in moves if moves[member] == target))} --zone {target}"
-        for target in sorted({*moves.values()})
+        for target in sorted(set(moves.values()))
     )
-    impaired = sorted({*moves.values()} & {*layout.network.impaired_zones})
+    impaired = sorted(set(moves.values()) & set(layout.network.impaired_zones))
     remedy = (
         f"spread the members when {' and '.join(impaired)} works again" if impaired else "spread the members"
     )
@@ -322,7 +320,11 @@ def find_size_warning(situation: Situation, layout: Layout | None) -> Problem | 
     voters = {
         voter.name: voter.instance.zone if voter.instance else "" for voter in situation.assessment.voters
     }
-    if situation.is_changing or parameters.existing_endpoints or voters.keys() != {*parameters.member_names}:
+    if (
+        situation.is_changing
+        or parameters.existing_endpoints
+        or voters.keys() != set(parameters.member_names)
+    ):
         return None
     zones = [voters[name] for name in parameters.member_names]
     next_zone = layout.get_subnet(parameters.format_member_name(len(zones) + 1)).zone if layout else ""
@@ -335,7 +337,8 @@ def find_placement_problems(layout: Layout) -> list[Problem]:
 
     A deleted endpoint of a table in ``RouteTableIds`` is left out, because it is reported as a deleted resource.
     """
-    network, listed = layout.network, layout.parameters.route_tables
+    network = layout.network
+    listed = layout.parameters.route_tables
     subnets = filter(None, map(network.subnets.get, layout.parameters.subnets))
     problems = []
     if tables := {

@@ -119,7 +119,8 @@ class Layout:
 
     def resolve_zone(self, name_or_id: str) -> str:
         """Return the name of the zone with this name or ID. Raise CommandError if members cannot move there."""
-        names, requested = self.network.zone_names, name_or_id.strip().lower()
+        names = self.network.zone_names
+        requested = name_or_id.strip().lower()
         zone = names.get(requested, requested)
         if zone not in names.values():
             known = ", ".join(

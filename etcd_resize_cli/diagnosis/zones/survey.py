@@ -32,10 +32,13 @@ def describe_layout(account: Account, stack: Stack, overrides: Mapping[str, str]
 
     ``overrides`` contains stack parameters that are about to change.
     """
-    parameters, ec2 = stack.parameters | (overrides or {}), account.client("ec2")
+    parameters = stack.parameters | (overrides or {})
+    ec2 = account.client("ec2")
 
     def list_in_vpc(operation: str, key: str) -> list[Any]:
-        return [*paginate(ec2, operation, key, Filters=[{"Name": "vpc-id", "Values": [parameters.vpc_id]}])]
+        return list(
+            paginate(ec2, operation, key, Filters=[{"Name": "vpc-id", "Values": [parameters.vpc_id]}])
+        )
 
     with ThreadPoolExecutor(5) as pool:
         subnets = pool.submit(list_in_vpc, "describe_subnets", "Subnets")
@@ -55,7 +58,7 @@ def describe_layout(account: Account, stack: Stack, overrides: Mapping[str, str]
             for subnet in subnets.result()
         },
         {zone["ZoneId"]: zone["ZoneName"] for zone in regular},
-        sorted({*offering.result()} & {zone["ZoneName"] for zone in regular}),
+        sorted(set(offering.result()) & {zone["ZoneName"] for zone in regular}),
         {zone["ZoneName"]: zone["State"] for zone in regular if zone.get("State") in FAILED_ZONE_STATES},
     )
     return Layout(parameters, network)

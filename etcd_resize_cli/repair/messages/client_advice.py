@@ -81,7 +81,7 @@ def format_names(names: Sequence[str]) -> str:
 
 
 def _find_unpaused_prefixes(summary: LeaseSummary | None) -> list[str]:
-    return sorted({*summary.patroni_prefixes} - {*summary.paused_prefixes}) if summary else []
+    return sorted(set(summary.patroni_prefixes) - set(summary.paused_prefixes)) if summary else []
 
 
 def _describe_unknown_patroni_clusters(summary: LeaseSummary | None) -> Iterator[str]:

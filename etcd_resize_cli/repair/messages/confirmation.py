@@ -75,10 +75,8 @@ def describe_leases(lease_summary: LeaseSummary, leases: str) -> Iterator[str]:
             prefix = format_name(prefix_counts.prefix) or "(without /)"
             yield f"  {prefix_counts.revoked:>9,}  {prefix_counts.kept:>9,}  {prefix}"
         if remaining := lease_summary.prefixes[MAX_NAMES_SHOWN:]:
-            revoked, kept = (
-                sum(prefix_counts.revoked for prefix_counts in remaining),
-                sum(prefix_counts.kept for prefix_counts in remaining),
-            )
+            revoked = sum(prefix_counts.revoked for prefix_counts in remaining)
+            kept = sum(prefix_counts.kept for prefix_counts in remaining)
             yield f"  {revoked:>9,}  {kept:>9,}  {len(remaining):,} more prefixes"
 
 

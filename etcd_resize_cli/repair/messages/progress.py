@@ -23,7 +23,8 @@ def show_progress(console: Console, description: str, *, has_own_spinner: bool =
         with nullcontext() if has_own_spinner else console.status(description):
             yield
         return
-    started_at, finished = time.monotonic(), threading.Event()
+    started_at = time.monotonic()
+    finished = threading.Event()
 
     def print_lines() -> None:
         while not finished.wait(PROGRESS_INTERVAL_SECONDS):

@@ -88,7 +88,10 @@ class PrefixRestoreRun:
     def __init__(
         self, account: Account, stack: Stack, console: Console, source: str, prefix: bytes, *, overwrite: bool
     ) -> None:
-        self._account, self._stack, self._console, self._prefix = account, stack, console, prefix
+        self._account = account
+        self._stack = stack
+        self._console = console
+        self._prefix = prefix
         run = uuid4().hex
         self._bucket = stack.get_output("SnapshotsBucket")
         self._run_folder = format_run_folder(stack.cluster_name, run)

@@ -27,7 +27,8 @@ def delete_orphaned_member_stacks(
     owns and failed to delete. Its stack ``Watch`` also needs ``include_watch``, because a forced deletion of that
     stack can leave log groups behind.
     """
-    client, ec2 = account.client("cloudformation"), account.client("ec2")
+    client = account.client("cloudformation")
+    ec2 = account.client("ec2")
     unprotected_stacks = [
         nested
         for nested in _find_member_stacks_that_failed_to_delete(

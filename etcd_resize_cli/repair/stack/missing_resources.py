@@ -65,7 +65,7 @@ def remove_resources_from_template(
         if (name := _get_reference_name(node)) in values or name.partition(".")[0] in removed:
             return values.get(name, {"Ref": "AWS::NoValue"})
         if isinstance(node, list):
-            return [*map(replace_references, node)]
+            return list(map(replace_references, node))
         if not isinstance(node, dict):
             return node
         node = {key: replace_references(value) for key, value in node.items()}
@@ -158,7 +158,10 @@ class _TemplateUpdater:
     def __init__(
         self, account: Account, stack: Stack, console: Console, options: Mapping[str, str], role_prefix: str
     ) -> None:
-        self._account, self._stack, self._console, self._options = account, stack, console, options
+        self._account = account
+        self._stack = stack
+        self._console = console
+        self._options = options
         self._role_prefix = role_prefix
         """The prefix of the root stack's service role, which selects the upload bucket. A nested stack lacks it."""
         self._client = account.client("cloudformation")

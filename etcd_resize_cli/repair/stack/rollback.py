@@ -27,7 +27,8 @@ from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.errors import CommandError
 
-INSTANCE_TYPE, INTERFACE_TYPE = "AWS::EC2::Instance", "AWS::EC2::NetworkInterface"
+INSTANCE_TYPE = "AWS::EC2::Instance"
+INTERFACE_TYPE = "AWS::EC2::NetworkInterface"
 MISSING_CODE_PATTERN = re.compile("NoSuchKey|NoSuchBucket|Layer version .* does not exist")
 
 
@@ -112,7 +113,8 @@ def _find_vanished_member_resources(account: Account, member_stack_id: str) -> I
 
 def _is_gone(account: Account, resource: StackResource) -> bool:
     """Return whether EC2 confirms that an instance is terminated, or that a network interface is deleted."""
-    ec2, ids = account.client("ec2"), [resource.physical_id]
+    ec2 = account.client("ec2")
+    ids = [resource.physical_id]
     with denials.skip_on_error("check whether a member's instance and network interface still exist"):
         if resource.type == INSTANCE_TYPE:
             # EC2 lists a terminated instance for only about an hour.

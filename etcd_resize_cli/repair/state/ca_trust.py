@@ -20,7 +20,8 @@ class CaTrust:
 
     def __init__(self, stack: Stack, objects: StateBucket, cluster: ClusterConnection) -> None:
         self._stack = stack
-        self._objects, self._cluster = objects, cluster
+        self._objects = objects
+        self._cluster = cluster
 
     @property
     def has_own_ca(self) -> bool:

@@ -42,7 +42,8 @@ class ClusterConnection:
     """The access to a cluster, with the members and the settings that its stack declares."""
 
     def __init__(self, account: Account, stack: Stack, objects: StateBucket | None = None) -> None:
-        self._account, self._stack = account, stack
+        self._account = account
+        self._stack = stack
         self._objects = objects or StateBucket(account, stack)
 
     @cached_property

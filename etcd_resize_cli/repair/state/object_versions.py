@@ -65,7 +65,7 @@ def find_untrusted_ca_versions(
     the CA certificates that the members trust. If these are unknown, no version is returned.
     """
     trusted_at = next(
-        (signed_at for signed_at, ca_certificates in signed if {*ca_certificates} & {*trusted}), None
+        (signed_at for signed_at, ca_certificates in signed if set(ca_certificates) & set(trusted)), None
     )
     if trusted_at is None or not any(version.last_modified <= trusted_at for version in ca_history.versions):
         return []

@@ -17,7 +17,8 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.state.object_versions import ObjectHistory, ObjectVersion, parse_object_histories
 
-CA_OBJECT_NAME, FUNCTION_CERTIFICATE_OBJECT_NAME = "pki/authority", "pki/function"
+CA_OBJECT_NAME = "pki/authority"
+FUNCTION_CERTIFICATE_OBJECT_NAME = "pki/function"
 CONDITION_FAILED_CODES = {"PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey"}
 """The error codes with which S3 rejects a conditional write because the object has changed or was deleted."""
 MAX_DELETE_BATCH_SIZE = 1000
@@ -29,7 +30,8 @@ class StateBucket:
 
     def __init__(self, account: Account, stack: Stack) -> None:
         self._stack = stack
-        self._s3, self._bucket = account.client("s3"), stack.get_output("SnapshotsBucket")
+        self._s3 = account.client("s3")
+        self._bucket = stack.get_output("SnapshotsBucket")
         self._planned_etags: dict[str, str] = {}
         """The ETag of each object's newest version at the time when the repairs were planned."""
 

@@ -103,7 +103,7 @@ def rebuild_state(
         if view.find_member_by_url(desired.identity.peer_url) is None
     ]:
         raise CommandError(f"{', '.join(missing)} is not in the cluster, so its state cannot be rebuilt")
-    protected_members = {*protected}
+    protected_members = set(protected)
     members = tuple(
         ManagedMember(
             desired,

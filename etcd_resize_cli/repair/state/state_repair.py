@@ -51,7 +51,8 @@ class StoredState:
     """The stored state of a cluster: the objects that the stack's Lambda functions have written to the bucket."""
 
     def __init__(self, account: Account, stack: Stack) -> None:
-        self._account, self._stack = account, stack
+        self._account = account
+        self._stack = stack
         self._prefix = stack.state_prefix
         self._objects = StateBucket(account, stack)
         self._cluster = ClusterConnection(account, stack, self._objects)
@@ -105,7 +106,8 @@ class StoredState:
 
     def _plan_state_file_rebuilds(self) -> Iterator[Repair]:
         """Yield repairs that rewrite settings.json, state.json and the member records where missing or invalid."""
-        settings, state = f"{self._prefix}/settings.json", f"{self._prefix}/state.json"
+        settings = f"{self._prefix}/settings.json"
+        state = f"{self._prefix}/state.json"
         if not self._objects.has_any_version(settings):
             yield Repair(
                 f"write {settings} again, from the parameters of the stack",

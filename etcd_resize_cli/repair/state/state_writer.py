@@ -33,8 +33,10 @@ class StateWriter:
     def __init__(
         self, account: Account, stack: Stack, objects: StateBucket, cluster: ClusterConnection
     ) -> None:
-        self._account, self._stack = account, stack
-        self._objects, self._cluster = objects, cluster
+        self._account = account
+        self._stack = stack
+        self._objects = objects
+        self._cluster = cluster
         self._prefix = stack.state_prefix
 
     @cached_property

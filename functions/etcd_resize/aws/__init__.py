@@ -152,7 +152,8 @@ def translate_denial(error: ClientError, action: str, hints: Iterable[DenialHint
     """
     if get_error_code(error) not in ACCESS_DENIED_CODES:
         return None
-    message, function = format_aws_error(error), os.environ.get("AWS_LAMBDA_FUNCTION_NAME")
+    message = format_aws_error(error)
+    function = os.environ.get("AWS_LAMBDA_FUNCTION_NAME")
     caller = f" of the function {function}" if function else ""
     return build_denial(
         f"cannot {action}: {message} (in the call {error.operation_name}{caller})", message, hints
@@ -234,7 +235,7 @@ def paginate(client: Any, operation: str, key: str, **query: object) -> Iterator
 
 def find_instances(ec2: Any, criteria: Mapping[str, Iterable[str]]) -> list[dict[str, Any]]:
     """Return the instances that match all of these DescribeInstances filters."""
-    filters = [{"Name": name, "Values": [*values]} for name, values in criteria.items()]
+    filters = [{"Name": name, "Values": list(values)} for name, values in criteria.items()]
     reservations = paginate(ec2, "describe_instances", "Reservations", Filters=filters)
     return [instance for reservation in reservations for instance in reservation.get("Instances", ())]
 
@@ -253,7 +254,7 @@ def build_update_parameters(changed: Mapping[str, str], existing: Iterable[str])
     """Build the parameter list for a stack update in which all parameters except ``changed`` keep their values."""
     return [
         *({"ParameterKey": name, "ParameterValue": value} for name, value in changed.items()),
-        *({"ParameterKey": name, "UsePreviousValue": True} for name in sorted({*existing} - {*changed})),
+        *({"ParameterKey": name, "UsePreviousValue": True} for name in sorted(set(existing) - set(changed))),
     ]
 
 

@@ -67,7 +67,8 @@ class Instances:
 
     def verify_member_instance(self, member: DesiredMember, stack_id: str) -> None:
         """Raise Refused unless the member's EC2 instance exists, has the member's IP, and belongs to this stack."""
-        name, instance = member.name, member.instance
+        name = member.name
+        instance = member.instance
         with translate_aws_errors(f"look up the instance {instance}"):
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
         descriptions = [entry for reservation in response for entry in reservation["Instances"]]
@@ -186,7 +187,8 @@ class Instances:
             raise
         if not response:
             return Ec2Status(TERMINATED)
-        state, zone = response[0]["InstanceState"]["Name"], response[0].get("AvailabilityZone", "")
+        state = response[0]["InstanceState"]["Name"]
+        zone = response[0].get("AvailabilityZone", "")
         stop_date = _parse_scheduled_stop(response[0])
         is_shutting_down = state == "shutting-down"
         return Ec2Status(TERMINATED if is_shutting_down else state, stop_date, zone, is_shutting_down)

@@ -149,7 +149,7 @@ def copy_object(s3: Any, source: SourceObject, destination: Mapping[str, str], *
             return _copy_part(s3, upload, offset // COPY_PART_BYTES + 1, parameters)
 
         with ThreadPoolExecutor(MAX_PARALLEL_COPIES, thread_name_prefix="part") as pool:
-            parts = [*pool.map(copy_part_at, range(0, source.size, COPY_PART_BYTES))]
+            parts = list(pool.map(copy_part_at, range(0, source.size, COPY_PART_BYTES)))
         s3.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)
 
 
@@ -190,7 +190,8 @@ def _write_parts_in_parallel(
     write_part: Callable[[int, bytes], dict[str, Any]], contents: Iterable[bytes]
 ) -> list[dict[str, Any]]:
     """Call ``write_part`` with the number and the content of each part, and return the results in order."""
-    parts, pending = list[dict[str, Any]](), deque[Future[dict[str, Any]]]()
+    parts = list[dict[str, Any]]()
+    pending = deque[Future[dict[str, Any]]]()
     with ThreadPoolExecutor(MAX_PENDING_PARTS, thread_name_prefix="part") as pool:
         for number, content in enumerate(contents, 1):
             if len(pending) == MAX_PENDING_PARTS:
@@ -228,7 +229,8 @@ def _write_part(
 
 def _split_into_parts(chunks: Iterable[bytes], part_bytes: int) -> Iterator[bytes]:
     """Regroup chunks of any size into parts of ``part_bytes``. Only the last part can be shorter."""
-    pieces, missing = list[memoryview](), part_bytes
+    pieces = list[memoryview]()
+    missing = part_bytes
     for chunk in chunks:
         rest = memoryview(chunk)
         while len(rest) >= missing:

@@ -45,7 +45,8 @@ def list_stack_history(cloudformation: Any, stack_id: str, since: float) -> list
     """Return the stack's history, oldest first, from the last change of its own status before ``since``."""
     entries = []
     for event in iter_stack_events(cloudformation, stack_id):
-        time, logical_id = event["Timestamp"].timestamp(), event["LogicalResourceId"]
+        time = event["Timestamp"].timestamp()
+        logical_id = event["LogicalResourceId"]
         may_be_stack = (
             event["PhysicalResourceId"] in {"", stack_id}
             and logical_id in {"", parse_stack_name(stack_id)}
@@ -184,7 +185,8 @@ def list_domain_records(route53: Any, zone: str, domain: str) -> list[DnsRecord]
 
 def list_private_zones(route53: Any, vpc: str, region: str) -> list[ZoneSummary]:
     """Return the private hosted zones that are associated with a VPC, except through a Route 53 profile."""
-    zones, page_arguments = list[ZoneSummary](), dict[str, str]()
+    zones = list[ZoneSummary]()
+    page_arguments = dict[str, str]()
     while True:  # boto3 has no paginator for this operation.
         page = route53.list_hosted_zones_by_vpc(VPCId=vpc, VPCRegion=region, **page_arguments)
         zones += [

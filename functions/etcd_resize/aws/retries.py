@@ -22,7 +22,8 @@ from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
 
 RETRY_SECONDS = 5.0
 """How long a call is retried after its first failure."""
-RETRY_PAUSE_SECONDS, MAX_ATTEMPTS = 0.5, 15
+RETRY_PAUSE_SECONDS = 0.5
+MAX_ATTEMPTS = 15
 RESPONSE_RESERVE_SECONDS = 15.0
 """The part of the Lambda timeout that is reserved for sending the response."""
 
@@ -71,12 +72,14 @@ def limit_retries(total_seconds: float = math.inf) -> Callable[[_Handler[_T]], _
     def decorate(handler: _Handler[_T]) -> _Handler[_T]:
         @wraps(handler)
         def handle_event(event: Any, context: Any) -> _T:
-            _budget.seconds, _budget.lambda_context = total_seconds, context
+            _budget.seconds = total_seconds
+            _budget.lambda_context = context
             _budget.handler_thread = threading.get_ident()
             try:
                 return handler(event, context)
             finally:
-                _budget.seconds, _budget.lambda_context = math.inf, None
+                _budget.seconds = math.inf
+                _budget.lambda_context = None
 
         return handle_event
 
@@ -95,7 +98,8 @@ def get_outage_retry_delay(
 
     This is a handler for the event ``needs-retry``, which botocore emits after each attempt, even a successful one.
     """
-    now, failure_times = time.monotonic(), request_dict["context"].setdefault(_CONTEXT_KEY, [])
+    now = time.monotonic()
+    failure_times = request_dict["context"].setdefault(_CONTEXT_KEY, [])
     if failure_times and threading.get_ident() == _budget.handler_thread:
         _budget.seconds -= now - failure_times[-1]
     is_safe = (

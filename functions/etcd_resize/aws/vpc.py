@@ -61,7 +61,7 @@ class NetworkInterfaces:
 
         ``members`` maps each member's address to its name. Terminated instances are ignored.
         """
-        criteria = {"private-ip-address": [*members], "tag:Name": [*members.values()]}
+        criteria = {"private-ip-address": list(members), "tag:Name": list(members.values())}
         instances = _find_live_instances(self._ec2, criteria) if members else []
         return {tags[PROVIDER_TAG] for tags in map(parse_tags, instances) if PROVIDER_TAG in tags}
 
@@ -81,8 +81,8 @@ class NetworkInterfaces:
         with translate_aws_errors("look up the routes of the subnets"):
             described = self._ec2.describe_subnets(Filters=[{"Name": "subnet-id", "Values": sorted(subnets)}])
             filters = [{"Name": "vpc-id", "Values": [subnet["VpcId"] for subnet in described["Subnets"][:1]]}]
-            tables = [*paginate(self._ec2, "describe_route_tables", "RouteTables", Filters=filters)]
-            endpoints = [*paginate(self._ec2, "describe_vpc_endpoints", "VpcEndpoints", Filters=filters)]
+            tables = list(paginate(self._ec2, "describe_route_tables", "RouteTables", Filters=filters))
+            endpoints = list(paginate(self._ec2, "describe_vpc_endpoints", "VpcEndpoints", Filters=filters))
         return {
             subnet["SubnetId"]: table["RouteTableId"]
             for subnet in described["Subnets"]

@@ -33,7 +33,7 @@ def ensure_authorities(authority: CertificateAuthority) -> None:
     Raise Refused if the change would leave some members or clients unable to trust each other. Raise Missing if
     the CA of an existing cluster has been deleted from the bucket.
     """
-    numbers = [*authority.tls_settings.authorities]
+    numbers = list(authority.tls_settings.authorities)
     while True:
         stored = authority.key_store.read_pki_object(authority.cluster, CA_DOCUMENT)
         if not stored and _has_issued_function_certificate(authority):

@@ -63,7 +63,8 @@ def issue_member_certificate(
     authority: CertificateAuthority, identity: Identity, public_key: str
 ) -> pki.SignedCertificate:
     """Issue a member's certificate for the public key that its instance has generated."""
-    now, domain = authority.clock.time(), authority.tls_settings.domain
+    now = authority.clock.time()
+    domain = authority.tls_settings.domain
     return pki.issue_member_certificate(authority.signing_ca, identity, public_key, now, domain)
 
 
@@ -118,7 +119,8 @@ def renew_member_certificate(
     Raise Refused if ``certificate_pem`` does not belong to this member.
     """
     try:
-        now, domain = authority.clock.time(), None if keep_names else authority.tls_settings.domain
+        now = authority.clock.time()
+        domain = None if keep_names else authority.tls_settings.domain
         signed = pki.renew_member_certificate(
             authority.trusted_authorities, identity, certificate_pem, now, domain
         )
@@ -150,7 +152,8 @@ def build_expiry_warning(authority: CertificateAuthority, *, is_joined: bool) ->
     """Return the health report's warning about a CA that expires soon, or else an empty string."""
     sample = issue_peer_probe_credentials(authority)  # A new cluster has no certificate yet.
     expiry = parse_authority_expiry(sample.certificate, sample.authority)
-    numbers, now = authority.trusted_ca_numbers, authority.clock.time()
+    numbers = authority.trusted_ca_numbers
+    now = authority.clock.time()
     return str((expiry and find_expiring_ca_warning(expiry, numbers, now, is_joined=is_joined)) or "")
 
 
@@ -189,7 +192,8 @@ def _normalize_stored_ca_bundles(authority: CertificateAuthority, function_recor
 
     Up to release 0.12, both had the user's file as it was uploaded, even with a private key in it.
     """
-    bundle, name = authority.get_ca_bundle(), f"{CLIENT_BUNDLE_PREFIX}/{CA_FILE}"
+    bundle = authority.get_ca_bundle()
+    name = f"{CLIENT_BUNDLE_PREFIX}/{CA_FILE}"
     if function_record["authority"] != bundle:
         authority.key_store.replace_pki_object_if_unchanged(
             authority.cluster, FUNCTION_DOCUMENT, encode_json({**function_record, "authority": bundle})
@@ -223,7 +227,8 @@ def _read_renewed_member_certificates(authority: CertificateAuthority) -> dict[s
 
     Expired certificates are left out.
     """
-    record, now = authority.read_pki_document(RENEWED_DOCUMENT), authority.clock.time()
+    record = authority.read_pki_document(RENEWED_DOCUMENT)
+    now = authority.clock.time()
     valid = {
         address: {serial: expiry for serial, expiry in certificates.items() if expiry > now}
         for address, certificates in record.items()
@@ -257,7 +262,7 @@ def _issue_and_store_shared_client_bundle(authority: CertificateAuthority) -> No
     """
     client = pki.issue_client_certificate(authority.signing_ca, pki.CLIENT_SUBJECT, authority.clock.time())
     contents = (authority.get_ca_bundle(), client.certificate, client.key)
-    for name, text in reversed([*zip(CLIENT_BUNDLE_FILES, contents, strict=True)]):
+    for name, text in reversed(list(zip(CLIENT_BUNDLE_FILES, contents, strict=True))):
         authority.key_store.write_encrypted_pki_object(
             authority.cluster, f"{CLIENT_BUNDLE_PREFIX}/{name}", text.encode()
         )

@@ -256,11 +256,12 @@ def read_chain_constraints(authority: CaKeyPair) -> list[list[CaConstraints]]:
 
     The result ends at a CA that has several issuers, because a verifier could follow any of them.
     """
-    bundle, chain = _parse_certificates(authority.certificate), []
+    bundle = _parse_certificates(authority.certificate)
+    chain = []
     for certificate in _list_chain(bundle[0], bundle):
         alternatives = [candidate for candidate in bundle if candidate.subject == certificate.subject]
         try:
-            chain.append([*map(_parse_constraints, alternatives)])
+            chain.append(list(map(_parse_constraints, alternatives)))
         except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
             break  # The verifiers accept some extensions that this library cannot parse.
         if any(alternative.issuer != certificate.issuer for alternative in alternatives):
@@ -271,7 +272,8 @@ def read_chain_constraints(authority: CaKeyPair) -> list[list[CaConstraints]]:
 def _parse_constraints(certificate: x509.Certificate) -> CaConstraints:
     """Parse the extensions that limit what a CA may sign."""
     extensions = {type(extension.value): extension.value for extension in certificate.extensions}
-    key_usage, name_constraints = extensions.get(x509.KeyUsage), extensions.get(x509.NameConstraints)
+    key_usage = extensions.get(x509.KeyUsage)
+    name_constraints = extensions.get(x509.NameConstraints)
     permitted = (name_constraints and name_constraints.permitted_subtrees) or []
     excluded = (name_constraints and name_constraints.excluded_subtrees) or []
     any_usage = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
@@ -295,7 +297,9 @@ def _parse_constraints(certificate: x509.Certificate) -> CaConstraints:
 
 def list_member_dns_names(identity: Identity, domain: str) -> list[str]:
     """Return the DNS names in a member's certificate, which ``issue_member_certificate`` explains."""
-    return [*dict.fromkeys((identity.name, identity.cluster, *identity.build_dns_names(domain), "localhost"))]
+    return list(
+        dict.fromkeys((identity.name, identity.cluster, *identity.build_dns_names(domain), "localhost"))
+    )
 
 
 def issue_member_certificate(
@@ -315,7 +319,7 @@ def issue_member_certificate(
         *(x509.DNSName(name) for name in list_member_dns_names(identity, domain)),
         *(x509.IPAddress(ipaddress.ip_address(address)) for address in addresses),
     ]
-    key_usages = [*MEMBER_KEY_USAGES.values()]
+    key_usages = list(MEMBER_KEY_USAGES.values())
     try:
         key = serialization.load_pem_public_key(public_key.encode())
     except ValueError as problem:
@@ -431,7 +435,8 @@ def issue_client_certificate(authority: CaKeyPair, subject: x509.Name, now: floa
 
 def issue_peer_probe_certificate(authority: CaKeyPair, cluster: str, now: float) -> SignedCertificate:
     """Generate a key, and issue a short-lived client certificate with the common name of the cluster's members."""
-    key, subject = ec.generate_private_key(ec.SECP256R1()), _build_subject(build_peer_common_name(cluster))
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = _build_subject(build_peer_common_name(cluster))
     signed = _sign_certificate(
         authority, subject, key.public_key(), now, [ExtendedKeyUsageOID.CLIENT_AUTH], validity=PROBE_VALIDITY
     )

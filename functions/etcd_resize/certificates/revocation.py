@@ -25,7 +25,8 @@ def revoke_certificates(authority: CertificateAuthority, serials: Mapping[str, f
     certificate, and longer than all earlier entries. ``pki.build_crl`` explains why.
     """
     while True:
-        now, revoked = authority.clock.time(), read_revoked_serials(authority)
+        now = authority.clock.time()
+        revoked = read_revoked_serials(authority)
         extended = add_revoked_serials(revoked, serials, now)
         if extended == revoked or authority.key_store.replace_pki_object_if_unchanged(
             authority.cluster, REVOKED_DOCUMENT, encode_json(extended)
@@ -67,7 +68,7 @@ def prune_crl(authority: CertificateAuthority, numbers_in_use: Sequence[int]) ->
         return
     stored = authority.key_store.read_pki_object(authority.cluster, CA_DOCUMENT)
     document = dict(parse_ca_document(CA_DOCUMENT, stored))
-    if CRL_CUTOFF_KEY in document or document.get("trusted") != [*numbers_in_use]:
+    if CRL_CUTOFF_KEY in document or document.get("trusted") != list(numbers_in_use):
         return
     created = min(map(pki.get_ca_creation_time, authority.load_authorities(CA_DOCUMENT, document)))
     # An entry stays on the list for at least the validity of a certificate after its revocation.
@@ -82,7 +83,8 @@ def prune_crl(authority: CertificateAuthority, numbers_in_use: Sequence[int]) ->
 
 def read_revoked_serials(authority: CertificateAuthority) -> dict[str, float]:
     """Return the time until which each revoked serial number stays on the list."""
-    record, now = authority.read_pki_document(REVOKED_DOCUMENT), authority.clock.time()
+    record = authority.read_pki_document(REVOKED_DOCUMENT)
+    now = authority.clock.time()
     return {serial: until for serial, until in record.items() if until > now}
 
 

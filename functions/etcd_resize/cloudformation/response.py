@@ -154,11 +154,14 @@ def send_response(
     makes at most ``MAX_REJECTIONS`` attempts. If S3 does not respond, the function retries until the time is up.
     """
     body = _serialize_response(response)
-    backoff, rejections, attempts = 1.0, 0, 0
+    backoff = 1.0
+    rejections = 0
+    attempts = 0
     while True:
         attempts += 1
         try:
-            status, problem = _put_response(url, body, _compute_attempt_timeout(remaining)), ""
+            status = _put_response(url, body, _compute_attempt_timeout(remaining))
+            problem = ""
         except (OSError, HTTPException, ValueError) as error:
             status, problem = 0, _describe_error_without_url(error)
         if 200 <= status < 300:  # noqa: PLR2004 - These are HTTP's status codes for success.
@@ -198,7 +201,8 @@ def _serialize_response(response: Mapping[str, object]) -> bytes:
     """
     full_reason = "".join(char if char.isprintable() else " " for char in str(response.get("Reason", "")))
     full_reason = _SIGNED_QUERY_PATTERN.sub("", full_reason)
-    reason, limit = full_reason, len(full_reason)
+    reason = full_reason
+    limit = len(full_reason)
     # A character can take up to 12 bytes in JSON.
     while len(body := json.dumps({**response, "Reason": reason}).encode()) > MAX_RESPONSE_BYTES and reason:
         limit = limit * 3 // 4

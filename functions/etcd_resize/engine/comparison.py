@@ -24,7 +24,7 @@ def compare_and_confirm(stack: ManagedStack, observed: ComparisonInput) -> Compa
     The members answer at slightly different times. One is therefore ahead only if it still is when the cluster is
     asked again. The same holds for the newest snapshot, which may have been taken after the members answered.
     """
-    observed = replace(observed, terminated_instances={*_find_terminated_instances(stack, observed)})
+    observed = replace(observed, terminated_instances=set(_find_terminated_instances(stack, observed)))
     comparison = compare_members(observed)
     is_member_ahead = any(
         entry.kind == "ahead" and entry not in observed.earlier for entry in comparison.divergences

@@ -298,9 +298,11 @@ class ControlLoop:
 
 def _compute_poll_interval(wait: Wait, seconds_waited: float) -> float:
     """Return the pause before the next observation, which grows with the time waited."""
-    shortest, fraction = POLL_INTERVAL_SECONDS, BACKOFF_FRACTION
+    shortest = POLL_INTERVAL_SECONDS
+    fraction = BACKOFF_FRACTION
     if wait.poll_quickly:
-        shortest, fraction = POLL_INTERVAL_SECONDS / 5, QUICK_BACKOFF_FRACTION
+        shortest = POLL_INTERVAL_SECONDS / 5
+        fraction = QUICK_BACKOFF_FRACTION
     return max(shortest, min(fraction * seconds_waited, MAX_BACKOFF_SECONDS))
 
 
@@ -310,9 +312,11 @@ def _get_disrupted_member(step: DisruptiveStep) -> Member:
 
 def _describe_failed_attempts(step: DisruptiveStep, attempts: _Attempts, symptom: str) -> Problem:
     """Describe what the attempts of a step have not changed, and the last error."""
-    member, action = _get_disrupted_member(step), str(step)
+    member = _get_disrupted_member(step)
+    action = str(step)
     if isinstance(step, MoveLeader):
-        symptom, action = "{member} is still the leader", "move the leadership"
+        symptom = "{member} is still the leader"
+        action = "move the leadership"
     problem = attempts.last_problem or Problem("unknown", f"it did not help to {action}")
     return Problem(
         GaveUp.kind,

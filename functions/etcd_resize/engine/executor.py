@@ -102,7 +102,8 @@ class StepExecutor:
     @cached_property
     def desired_members(self) -> tuple[DesiredMember, ...]:
         """Return the members that the event lists, or none if the stack is being deleted."""
-        properties, tls = self.request.properties, self.stack.settings.tls_settings is not None
+        properties = self.request.properties
+        tls = self.stack.settings.tls_settings is not None
         members = properties.members if isinstance(properties, ClusterProperties) else ()
         return tuple(desired.with_cluster(self.stack.cluster, tls=tls) for desired in members)
 
@@ -112,7 +113,8 @@ class StepExecutor:
 
         A cancelled event can lift a protection without recording that. If a lookup fails, the record stands.
         """
-        desired_instances, lifted = {desired.instance for desired in self.desired_members}, set()
+        desired_instances = {desired.instance for desired in self.desired_members}
+        lifted = set()
         for managed in self.stack.state.members:
             if managed.protected and managed.instance in desired_instances:
                 try:
@@ -260,7 +262,8 @@ class StepExecutor:
         With TLS, a new certificate is issued for the command. Raises Refused if the member should start a new
         cluster, but another member may already have started it.
         """
-        desired, state = step.desired, self.stack.state
+        desired = step.desired
+        state = self.stack.state
         if step.state == "new" and state.bootstrap_member not in {"", str(desired)}:
             raise Refused(
                 f"{state.bootstrap_member} may have started this cluster already, and have its data",
@@ -289,7 +292,8 @@ class StepExecutor:
         Returns the member with the certificate recorded, and the PEM text of the certificate and the revocation
         list. Without TLS, the text is empty.
         """
-        authority, desired = self.stack.authority, managed.desired
+        authority = self.stack.authority
+        desired = managed.desired
         if not authority:
             return managed, ""
         self.stack.services.instances.verify_member_instance(desired, self.request.stack_id)
@@ -305,7 +309,9 @@ class StepExecutor:
         Both go into the join command. The source is a snapshot's presigned URL or the instance's own data, and is
         empty for an empty cluster. The token is empty unless this is a recovery.
         """
-        snapshot, token, bump = recovery.snapshot, "", ""
+        snapshot = recovery.snapshot
+        token = ""
+        bump = ""
         if recovery.number:
             token = build_cluster_token(self.stack.cluster, self.request.stack_id, recovery.number)
             bump = f" {recovery.revision_bump}"

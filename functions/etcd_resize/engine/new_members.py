@@ -39,7 +39,8 @@ def check_settings_of_update(
 
     A recovery is never refused. Neither is an update from release 0.2, which has stored no settings to compare with.
     """
-    cluster, size = describe_running_cluster(state, view), int(dict(record.properties)["ClusterSize"])
+    cluster = describe_running_cluster(state, view)
+    size = int(dict(record.properties)["ClusterSize"])
     if not state.restarts_on_new_instances and (previous or not state.members):
         _check_no_new_join_obstacle(record, previous, cluster)
     replaces_members = record.markers.current[:size] != record.previous_markers.current[:size]
@@ -56,7 +57,8 @@ def _check_no_new_join_obstacle(
     ``previous`` is None for a new stack. The error names the previous values if they remove the obstacle, because
     a file of parameters that is out of date then needs exactly those.
     """
-    after, before = dict(record.properties), dict(previous.properties if previous else ())
+    after = dict(record.properties)
+    before = dict(previous.properties if previous else ())
     earlier_texts = set()
     if previous:
         # Earlier releases did not store these facts about the image.
@@ -112,7 +114,8 @@ def _find_join_obstacles(
     settings = with_published_etcd_releases(
         parse_stored_settings(properties, record.documents), record.published_releases
     )
-    version, parameter = "", ""
+    version = ""
+    parameter = ""
     with suppress(InvalidRequest):  # The validation of the UserData reports an etcd that cannot be installed.
         source = choose_etcd_source(settings, cluster.version or None)
         if source.release or source.image:

@@ -44,7 +44,9 @@ class LearnerDiagnosis:
     """Examines a learner that takes long to catch up, with the same evidence as the health report."""
 
     def __init__(self, stack: ManagedStack, gateway: Gateway) -> None:
-        self._stack, self._gateway, self._clock = stack, gateway, stack.services.clock
+        self._stack = stack
+        self._gateway = gateway
+        self._clock = stack.services.clock
         self._history = HealthHistory()
         self._examined_at: dict[int, float] = {}
         """When each learner was last examined, or else first seen, by member ID."""
@@ -110,8 +112,11 @@ class ResizeObserver:
         statuses: dict[Identity, InstanceStatus],
     ) -> None:
         """Create the observer. It keeps ``statuses``, which the executor reads and changes too, up to date."""
-        self._stack, self._services, self._gateway = stack, stack.services, gateway
-        self._desired_members, self._statuses = desired_members, statuses
+        self._stack = stack
+        self._services = stack.services
+        self._gateway = gateway
+        self._desired_members = desired_members
+        self._statuses = statuses
         self._statuses_polled_at = float("-inf")
         self._pending_members: list[Identity] = []
         """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""

@@ -49,7 +49,9 @@ class PlanGate:
 
         ``lock_timeout`` is the number of seconds for which a plan waits while another operation holds the lock.
         """
-        self._stack, self.gateway, self._lock_timeout = stack, gateway, lock_timeout
+        self._stack = stack
+        self.gateway = gateway
+        self._lock_timeout = lock_timeout
         services = stack.services
         self._gate = Gate(
             services.state_store, stack.prefix, services.clock, holder, stack.has_lock, may_overtake

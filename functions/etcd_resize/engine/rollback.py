@@ -35,7 +35,7 @@ def is_rollback_of_members(request: Request, state: State, desired: Sequence[Des
     of a growth looks like a shrink, so only CloudFormation can tell them apart.
     """
     entries = tuple(map(str, desired))
-    shrinks = {*entries} < {str(managed.desired) for managed in state.members}
+    shrinks = set(entries) < {str(managed.desired) for managed in state.members}
     returns = state.reconciled_member_lists[:1] == (entries,) or (
         entries in state.reconciled_member_lists and not shrinks
     )

@@ -93,7 +93,9 @@ def _assess_members(stack: ManagedStack, state: State, view: ClusterView | None)
     )
     suspects = [managed for managed in members if managed.identity.address in unhealthy_hosts]
     statuses = stack.services.proxy.get_instance_statuses(managed.identity for managed in suspects)
-    names, stored, evidence = [managed.name for managed in members], [], []
+    names = [managed.name for managed in members]
+    stored = []
+    evidence = []
     for managed in suspects:
         # The assessment attributes evidence by name, which a member shares with its replacement.
         address = managed.identity.address

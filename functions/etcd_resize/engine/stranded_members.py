@@ -22,7 +22,8 @@ def record_forgotten_members(executor: StepExecutor) -> None:
 
     A state that was rebuilt or restored during a failed rollback does not know the members of the failed update.
     """
-    stack, tls = executor.stack, executor.stack.settings.tls_settings is not None
+    stack = executor.stack
+    tls = executor.stack.settings.tls_settings is not None
     known = stack.state.addresses | {desired.identity.address for desired in executor.desired_members}
     unknown = [
         previous.with_cluster(stack.cluster, tls=tls)

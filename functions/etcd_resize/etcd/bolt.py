@@ -24,7 +24,8 @@ from etcd_resize.errors import Refused
 
 HEAD_BYTES = 2 * 65_536
 """The size of the start of a file that contains both meta pages, for every page size of Linux from 4 to 64 KiB."""
-_MAGIC, _VERSION = 0xED0CDAED, 2
+_MAGIC = 0xED0CDAED
+_VERSION = 2
 _META_STRUCT = struct.Struct("<IIIIQQQQQ")
 """The layout of a meta page: magic, version, page size, flags, root page, root sequence, freelist, page count and
 transaction ID."""
@@ -33,7 +34,9 @@ _NO_FREELIST = 2**64 - 1
 mode."""
 _PAGE_HEADER = struct.Struct("<QHHI")
 """The layout of a page header: page number, flags, element count and overflow page count."""
-_BRANCH_FLAG, _LEAF_FLAG, _META_FLAG = 0x01, 0x02, 0x04
+_BRANCH_FLAG = 0x01
+_LEAF_FLAG = 0x02
+_META_FLAG = 0x04
 _BRANCH_ELEMENT = struct.Struct("<IIQ")
 """The layout of a branch element: the position and the length of the child's first key, and the child's page number."""
 _LEAF_ELEMENT = struct.Struct("<IIII")
@@ -222,7 +225,8 @@ def build_patch(
     buckets = {name: entry.value for name, entry in database.buckets.items()}
     buckets |= {name: _BUCKET_HEADER.pack(root, 0) for name, root in roots.items()}
     root = writer.write_branches_up_to_root(writer.write_leaves(sorted(buckets.items()), _BUCKET_FLAG))
-    page_size, head = database.page_size, b""
+    page_size = database.page_size
+    head = b""
     for number in (0, 1):  # bolt stores a transaction in the meta page with its ID modulo 2.
         transaction = 2 * (database.transaction_id // 2 + 1) + number
         meta = _META_STRUCT.pack(
@@ -262,7 +266,8 @@ class _PageWriter:
         """Write the entries to one or more leaf pages, and return these pages."""
         level = _Children()
         for part in _split_into_page_groups(pairs):
-            headers, content = b"", b""
+            headers = b""
+            content = b""
             for index, (key, value) in enumerate(part):
                 position = (len(part) - index) * _LEAF_ELEMENT.size + len(content)
                 headers += _LEAF_ELEMENT.pack(flags, position, len(key), len(value))
@@ -275,7 +280,8 @@ class _PageWriter:
     def _write_branches(self, children: _Children) -> _Children:
         level = _Children()
         for part in _split_into_page_groups(children):
-            headers, content = b"", b""
+            headers = b""
+            content = b""
             for index, (key, child) in enumerate(part):
                 headers += _BRANCH_ELEMENT.pack(
                     (len(part) - index) * _BRANCH_ELEMENT.size + len(content), len(key), child
@@ -285,7 +291,8 @@ class _PageWriter:
         return level
 
     def _write_page(self, flags: int, count: int, body: bytes) -> int:
-        page_number, page_size = self.page_count, self._database.page_size
+        page_number = self.page_count
+        page_size = self._database.page_size
         overflow = (_PAGE_HEADER.size + len(body) - 1) // page_size
         self.tail += (_PAGE_HEADER.pack(page_number, flags, count, overflow) + body).ljust(
             (overflow + 1) * page_size, b"\0"

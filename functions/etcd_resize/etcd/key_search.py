@@ -7,7 +7,8 @@ from typing import Any
 
 PAGE_BYTES = 32 * 1024**2
 """The average amount of data in a page. etcd loads the values into memory, even if it returns only the keys."""
-MIN_PAGE_KEYS, MAX_PAGE_KEYS = 20, 5000
+MIN_PAGE_KEYS = 20
+MAX_PAGE_KEYS = 5000
 _LOWEST_KEY = _NO_UPPER_BOUND = b"\0"
 
 ReadRange = Callable[..., Any]

@@ -80,7 +80,11 @@ def read_key_page(etcd: EtcdClient, start: str, end: str) -> EncodedKeyPage:
     The range includes ``start`` and excludes ``end``.
     """
     rows = list[tuple[str, str, int, int]]()
-    next_key, limit, key_bytes, value_bytes, revision = decode_key(start), FIRST_RANGE_KEYS, 0, 0, 0
+    next_key = decode_key(start)
+    limit = FIRST_RANGE_KEYS
+    key_bytes = 0
+    value_bytes = 0
+    revision = 0
     while (
         next_key and len(rows) < PAGE_KEYS and key_bytes < PAGE_KEY_BYTES and value_bytes < PAGE_VALUE_BYTES
     ):
@@ -102,12 +106,16 @@ def read_key_page(etcd: EtcdClient, start: str, end: str) -> EncodedKeyPage:
 def measure_live_data(etcd: EtcdClient) -> LiveData:
     """Add up the sizes of the current keys and values, which etcd does not report, until a limit is reached."""
     deadline = time.monotonic() + MEASUREMENT_SECONDS
-    next_key, limit, keys, size = b"\0", FIRST_RANGE_KEYS, 0, 0
+    next_key = b"\0"
+    limit = FIRST_RANGE_KEYS
+    keys = 0
+    size = 0
     while True:
         response = _read_range(etcd, next_key, b"\0", limit)
         sizes = [pair.ByteSize() + ENTRY_OVERHEAD_BYTES for pair in response.kvs]
         total_keys = keys + response.count
-        keys, size = keys + len(sizes), size + sum(sizes)
+        keys = keys + len(sizes)
+        size = size + sum(sizes)
         if not response.more or size >= MEASUREMENT_BYTES or time.monotonic() >= deadline:
             return LiveData(total_keys, keys, size)
         next_key = response.kvs[-1].key + b"\0"
@@ -133,9 +141,10 @@ def write_batch(etcd: EtcdClient, url: str, sha256: str) -> RejectedWrites:
     The batch is not part of the event, because a value can exceed Lambda's limit for an event. Applying a batch
     again is harmless: a key that already has the batch's value does not count as rejected.
     """
-    conflicting, too_large = list[GuardedWrite](), list[GuardedWrite]()
+    conflicting = list[GuardedWrite]()
+    too_large = list[GuardedWrite]()
     writes = deserialize_writes(_download_batch(url, sha256))
-    pending = [*group_writes(writes, TRANSACTION_KEYS, TRANSACTION_BYTES)]
+    pending = list(group_writes(writes, TRANSACTION_KEYS, TRANSACTION_BYTES))
     while pending:
         group = pending.pop(0)
         response = _call_unless_too_large(etcd, "write keys", "Txn", _build_transaction(group))
@@ -159,7 +168,8 @@ def _build_transaction(writes: Sequence[GuardedWrite]) -> Any:
         nested = transaction.success.add().request_txn
         nested.compare.add(key=key, target=etcdrpc.Compare.MOD, mod_revision=mod_revision)
         put = nested.success.add().request_put
-        put.key, put.value = key, value
+        put.key = key
+        put.value = value
     return transaction
 
 

@@ -114,7 +114,7 @@ class ProxyClient:
 
     def check_urls_reachable(self, urls: Iterable[str]) -> None:
         """Raise Refused if new instances cannot reach these URLs. The error says what the subnets need."""
-        self._call(operations.CheckUrlsReachable([*urls]))
+        self._call(operations.CheckUrlsReachable(list(urls)))
 
     def probe_encryption(self, cluster: str) -> str:
         """Test that a snapshot can be stored, and return the ARN of the KMS key that it would get, or an empty string.
@@ -129,7 +129,7 @@ class ProxyClient:
 
     def resolve_names(self, names: Iterable[str]) -> dict[str, NameLookup]:
         """Look DNS names up in the VPC. Raises Refused if the proxy function belongs to release 0.10 or earlier."""
-        return self._call(operations.ResolveNames([*names]))
+        return self._call(operations.ResolveNames(list(names)))
 
     def _call(self, request: operations.InstanceOperation[ResponseT]) -> ResponseT:
         return _unwrap_response(request, self.send_request(request))
@@ -148,7 +148,8 @@ class ProxyClient:
         The request is retried while the function is unreachable. A change gets a deadline, and is not retried after
         a lost response. The response counts as lost at ``response_deadline``, which is in monotonic seconds.
         """
-        started_at, changes = self.clock.monotonic(), request.changes
+        started_at = self.clock.monotonic()
+        changes = request.changes
         deadline = self._clock_offset + started_at + CHANGE_START_TIMEOUT_SECONDS if changes else None
         timeout = min(request.timeout, max(response_deadline - started_at, CHANGE_START_TIMEOUT_SECONDS))
         event = operations.ProxyEvent(
@@ -203,7 +204,9 @@ class Gateway:
         reload_user: Callable[[], User | None],
         list_own_addresses: Callable[[], Sequence[str] | None],
     ) -> None:
-        self._proxy, self._access, self._reload_user = proxy, access, reload_user
+        self._proxy = proxy
+        self._access = access
+        self._reload_user = reload_user
         self._list_own_addresses = list_own_addresses
         self._removed_members: Mapping[str, int] = {}
         self._required_index_by_learner: dict[int, int] = {}
@@ -289,24 +292,24 @@ class Gateway:
     def auth(self, *calls: tuple[str, Mapping[str, Any]], changes: bool = True) -> list[Mapping[str, Any]]:
         """Call methods of etcd's Auth service, and return their responses. See ``EtcdClient.auth``."""
         operation = operations.CallAuthServiceOnce if changes else operations.CallAuthService
-        return [*self._call(operation(calls))]
+        return list(self._call(operation(calls)))
 
     def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
         """Return the first etcd key in each range, or an empty string for a range without keys.
 
         Each range includes its start and excludes its end. All keys are in base64.
         """
-        return self._call(operations.ReadFirstKeys([*ranges]))
+        return self._call(operations.ReadFirstKeys(list(ranges)))
 
     def read_sibling_keys(self, names: Iterable[str]) -> dict[bytes, bytes]:
         """Return the keys ``<prefix>/<name>`` and their values, for each prefix that has a key for every name."""
-        values = self._call(operations.ReadSiblingKeys([*names]))
+        values = self._call(operations.ReadSiblingKeys(list(names)))
         return {decode_key(key): decode_key(value) for key, value in values.items()}
 
     def find_patroni_prefixes(self, keys: Iterable[bytes]) -> set[bytes]:
         """Return the prefixes of the Patroni clusters whose marker keys are among these keys."""
-        prefixes = self._call(operations.FindPatroniPrefixes([*map(encode_key, keys)]))
-        return {*map(decode_key, prefixes)}
+        prefixes = self._call(operations.FindPatroniPrefixes(list(map(encode_key, keys))))
+        return set(map(decode_key, prefixes))
 
     def read_key_page(self, start: bytes, end: bytes) -> KeyPage:
         """Read the first keys of a range, without their values. The range includes its start and excludes its end."""

@@ -32,7 +32,9 @@ from etcd_resize.model.probes.member_activity import MemberActivity
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.model.probes.port_probes import PortProbes
 
-REQUEST_TIMEOUT_SECONDS, DEFRAGMENT_TIMEOUT_SECONDS, SNAPSHOT_TIMEOUT_SECONDS = 40.0, 330.0, 660.0
+REQUEST_TIMEOUT_SECONDS = 40.0
+DEFRAGMENT_TIMEOUT_SECONDS = 330.0
+SNAPSHOT_TIMEOUT_SECONDS = 660.0
 
 
 @dataclass(frozen=True)

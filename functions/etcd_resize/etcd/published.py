@@ -122,7 +122,8 @@ def fetch_newer_releases_cached(version: str, timeout: float = math.inf) -> Arch
     expires_at, cached = _release_cache.get(current[:2], (0.0, {}))
     if 0 < expires_at - time.time() <= CACHE_TTL_SECONDS:
         return cached
-    archives, lifetime = dict(cached), CACHE_TTL_SECONDS
+    archives = dict(cached)
+    lifetime = CACHE_TTL_SECONDS
     known = {**cached, **releases.ARCHIVE_CHECKSUMS}
     try:
         # The update keeps the releases that were found before an error.

@@ -100,7 +100,8 @@ def find_version_conflict(new_member: str, voters: Iterable[str]) -> Refused | N
     ``voters`` contains the versions of the cluster's voters, and is empty if the member bootstraps a cluster. An
     unknown version is never a conflict.
     """
-    new, versions = parse_version(new_member), _parse_versions(voters)
+    new = parse_version(new_member)
+    versions = _parse_versions(voters)
     if versions and min(versions) < FIRST_WITH_LEARNERS:
         return Refused(
             f"etcd {_format_version(min(versions))} has no learners, so no member can join safely",
@@ -129,7 +130,8 @@ def choose_next_upgrade_version(requested: str, voters: Iterable[str]) -> str:
     Call this again once all members run the returned version. If they already run it, there is no known path to
     ``requested``.
     """
-    new, versions = parse_version(requested), _parse_versions(voters)
+    new = parse_version(requested)
+    versions = _parse_versions(voters)
     return _format_version(_choose_next_version(new, versions)) if new else requested
 
 
@@ -188,7 +190,8 @@ def find_data_version_conflict(
 
     ``setting`` is the name of the parameter that selects the etcd version of new members.
     """
-    new, old = parse_version(etcd_version), parse_version(data_version)
+    new = parse_version(etcd_version)
+    old = parse_version(data_version)
     if new is None or old is None or new[:2] >= old[:2]:
         return None
     return Refused(
@@ -223,7 +226,8 @@ def _choose_next_version(target: Version, versions: Collection[Version]) -> Vers
 
 def _describe_incompatibility(new: Version, versions: Collection[Version]) -> str:
     """Explain why the version ``new`` cannot join members of ``versions``. Return an empty string if it can."""
-    lowest, highest = min(versions, default=new), max(versions, default=new)
+    lowest = min(versions, default=new)
+    highest = max(versions, default=new)
     if new[:2] < lowest[:2]:
         return (
             f"etcd {_format_version(new)} is older than the cluster's {_format_version(lowest)},"

@@ -113,7 +113,9 @@ def verify_stream(snapshot_chunks: Iterable[bytes], checksum: Checksum | None = 
 
     Pass a new ``checksum`` to learn the checksum of the whole file.
     """
-    checksum, tail, size = checksum or Checksum(), b"", 0
+    checksum = checksum or Checksum()
+    tail = b""
+    size = 0
     for chunk in snapshot_chunks:
         size += len(chunk)
         tail += chunk
@@ -397,7 +399,8 @@ def _decode_protobuf_fields(message: bytes) -> list[tuple[int, Any]]:
 
     Only varints and length-delimited fields are supported, because etcd stores no other types.
     """
-    fields, offset = list[tuple[int, Any]](), 0
+    fields = list[tuple[int, Any]]()
+    offset = 0
     while offset < len(message):
         tag = message[offset]
         number, offset = _decode_varint(message, offset + 1)

@@ -82,7 +82,8 @@ def stream_snapshot_to_bucket(
     source = request.source
     revision = etcd.read_revision(source)
     name = snapshot_names.format_name(request.name_prefix, revision, source.name)
-    chunks, contents = etcd.stream_snapshot(source), None
+    chunks = etcd.stream_snapshot(source)
+    contents = None
     if request.comparable:
         # Start the snapshot now, so that a later compaction does not affect it.
         chunks = chain([next(chunks)], chunks)
@@ -194,7 +195,8 @@ def _probe_voter_write_certificate_and_v2_api(
 
     The write is skipped if ``key`` is empty.
     """
-    seconds, problem = None, ""
+    seconds = None
+    problem = ""
     try:
         seconds = etcd.measure_write_latency(member, key, value) if key else None
     except Retryable as error:
@@ -283,7 +285,8 @@ class EtcdProxy:
             if self._etcd:
                 self._etcd.close()
             self.expire_view()
-            self._etcd, self._access = self.connect(access.endpoints, access.credentials, access.user), access
+            self._etcd = self.connect(access.endpoints, access.credentials, access.user)
+            self._access = access
         self._last_used_at = now
         return self._etcd
 
@@ -309,14 +312,18 @@ class _Invocation:
     etcd: EtcdClient
 
     def __init__(self, proxy: EtcdProxy, event: operations.ProxyEvent) -> None:
-        self.proxy, self._event, self.agents, self.clock = proxy, event, proxy.agent_client, proxy.clock
+        self.proxy = proxy
+        self._event = event
+        self.agents = proxy.agent_client
+        self.clock = proxy.clock
 
     def execute(self) -> object:
         """Execute the operation that the event names, and return its result.
 
         Raises Refused if the operation or one of its arguments is unknown, because a later release has sent it.
         """
-        event, route = self._event, ROUTES.get(self._event.operation)
+        event = self._event
+        route = ROUTES.get(self._event.operation)
         if not (route and route.operation.accepts_arguments(event.arguments)):
             call = f"{event.operation}({', '.join(event.arguments)})"
             raise Refused(f"the function inside the VPC does not know {call}", "run etcd-resize deploy first")
@@ -354,7 +361,8 @@ class _Invocation:
 
     def upload_log(self, request: operations.UploadLog) -> None:
         """Make an instance upload etcd's log. Raises Refused if its agent is too old for that."""
-        identity, credentials = request.identity, request.credentials
+        identity = request.identity
+        credentials = request.credentials
         challenge = self.agents.request_challenge(identity)
         if not challenge:
             raise Refused(
@@ -397,7 +405,7 @@ class _Invocation:
         )
         if statuses and is_slow:
             with ThreadPoolExecutor(len(statuses), thread_name_prefix="cpu") as samplers:
-                statuses = [*samplers.map(self._add_cpu_sample, identities, statuses)]
+                statuses = list(samplers.map(self._add_cpu_sample, identities, statuses))
         return replace(examination, statuses=statuses)
 
     def _add_cpu_sample(self, identity: Identity, status: InstanceStatus) -> InstanceStatus:
@@ -408,7 +416,8 @@ class _Invocation:
 
     def probe_ports(self, request: operations.ProbePorts) -> PortProbes:
         """Probe the members' ports with the credentials and the user of the event."""
-        credentials, user = self.access.credentials, self.access.user
+        credentials = self.access.credentials
+        user = self.access.user
         return self.proxy.probe_ports(
             request.client_urls, request.peer_urls, credentials, request.peer_credentials, user
         )
@@ -433,7 +442,8 @@ class _Invocation:
         A removed member fails its pending requests, and a client must not retry a write that may have been applied.
         An etcd that is shutting down finishes its pending requests instead, and accepts no new ones.
         """
-        member, view = request.member, self._read_view_before_change()
+        member = request.member
+        view = self._read_view_before_change()
         _check_change_would_keep_quorum(view, "remove", member)
         if not (request.drain and can_drain_member(view, member)):
             self.etcd.remove(member)
@@ -576,7 +586,8 @@ def _check_change_would_keep_quorum(view: ClusterView, action: str, member: Memb
 
     etcd's own check is not enough, because etcd reports a hanging member as connected for five seconds.
     """
-    assessment, judge = assess_view(view), judge_promotion if action == "promote" else judge_removal
+    assessment = assess_view(view)
+    judge = judge_promotion if action == "promote" else judge_removal
     if (verdict := judge(assessment, assessment.select(member))).is_unsafe:
         raise Retryable(f"cannot {action} a member: {verdict.reason}", verdict.remedy)
 

@@ -93,7 +93,9 @@ def check_cluster_health(
     cluster that does not respond is not an error, and is described in the report.
     """
     deadline = Deadline(stack.services, OBSERVATION_TIMEOUT_SECONDS)
-    services, cluster, state = stack.services, stack.cluster, stack.reload()
+    services = stack.services
+    cluster = stack.cluster
+    state = stack.reload()
     if not state.reconciled_member_lists:
         return None
     observed = Observations(
@@ -172,7 +174,8 @@ def _suggest_command_to_fix_login(problem: Problem, stack: ManagedStack) -> str:
     The result is empty if the stack has neither TLS nor EtcdUser, because the operator must first choose a user for
     the functions.
     """
-    etcdctl, user = "etcdctl --user root user", stack.settings.user
+    etcdctl = "etcdctl --user root user"
+    user = stack.settings.user
     if problem.kind == "password":
         return f"etcdctl --user admin user passwd {format_command(*protect_operand(user))}"
     if user:

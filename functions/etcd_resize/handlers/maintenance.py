@@ -81,7 +81,8 @@ def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.Up
     response: operations.UpkeepResponse = {}
 
     def read_view_of_current_cluster() -> ClusterView:
-        view, state = context.read_view_without_split_members(), context.stack.state
+        view = context.read_view_without_split_members()
+        state = context.stack.state
         if state.recovery.number:
             check_is_current_cluster(state, view)
         if not view.has_any_host(state.addresses):

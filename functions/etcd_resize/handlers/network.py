@@ -117,7 +117,8 @@ def handler(event: object, context: Any) -> None:
         event, context.invoked_function_arn, local=response.LOOPBACK_RESPONSES_VARIABLE in os.environ
     )
     request = normalize_event(event)
-    problem, result = "", ResourceResponse(request.get("PhysicalResourceId") or "none")
+    problem = ""
+    result = ResourceResponse(request.get("PhysicalResourceId") or "none")
     # The deletion of a stack must not fail because of a resource that costs nothing.
     may_fail = request["RequestType"] != "Delete"
     try:
@@ -141,7 +142,8 @@ def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
     The attribute ``DistinctSubnetIds`` contains the subnets of the proxy function. ``SubnetIds`` repeats a subnet
     if members share it, and AWS does not document whether Lambda accepts that.
     """
-    properties, current = request["ResourceProperties"], request.get("PhysicalResourceId", "")
+    properties = request["ResourceProperties"]
+    current = request.get("PhysicalResourceId", "")
     if request["RequestType"] == "Delete":
         return ResourceResponse(current)
     requested = properties["VpcId"]
@@ -167,7 +169,7 @@ def _check_new_stack_reaches_s3(stack_id: str, subnets: Sequence[str]) -> None:
         if not vpc.is_new_stack_that_needs_s3(stack):
             return
         tables = NetworkInterfaces().find_route_tables_without_s3(
-            {*subnets}, stack_id.split(":")[4], public=False
+            set(subnets), stack_id.split(":")[4], public=False
         )
     except Refused as reason:
         logger.warning("cannot check whether the subnets reach S3: %s", reason)
@@ -210,7 +212,8 @@ def handle_s3_endpoint_resource(request: Event) -> ResourceResponse:
 
     This handles ``Custom::EtcdS3Endpoint``. An endpoint is created if the VPC has none that the stack can use.
     """
-    properties, stack = request["ResourceProperties"], request["StackId"]
+    properties = request["ResourceProperties"]
+    stack = request["StackId"]
     endpoints = S3Endpoints(properties["VpcId"], uuid4().hex)
     if request["RequestType"] == "Delete":
         reconcile_s3_endpoints(
@@ -258,7 +261,8 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     Raises Refused if another cluster uses the domain, if the members of a new stack would lack the internet
     access that they need, or if an update moves the stack to a subnet that cannot reach S3.
     """
-    properties, physical_id = request["ResourceProperties"], request.get("PhysicalResourceId")
+    properties = request["ResourceProperties"]
+    physical_id = request.get("PhysicalResourceId")
     if request["RequestType"] == "Delete":
         return ResourceResponse(physical_id or NEW_STACK_ID)
     if properties["HostedZoneId"] and properties["Domain"] and not properties["ExistingEndpoints"].strip():
@@ -328,12 +332,13 @@ def _check_new_subnets_reach_s3(request: Event) -> None:
     ``Settings`` gets no event if only ``SubnetIds`` changes. This resource follows the S3 endpoint, and precedes the
     members. A rollback and a recovery are never refused, and the check is skipped if AWS does not answer.
     """
-    properties, stack = request["ResourceProperties"], request["StackId"]
+    properties = request["ResourceProperties"]
+    stack = request["StackId"]
     before, after = (
         [subnet.strip() for subnet in values.get("SubnetIds", ())]
         for values in (request.get("OldResourceProperties", {}), properties)
     )
-    if not before or {*after} <= {*before}:
+    if not before or set(after) <= set(before):
         return
     public = properties["PublicAddresses"] == "on" or (
         not properties["PublicAddresses"] and request["PhysicalResourceId"].startswith(LEGACY_ID_PREFIX)
@@ -364,7 +369,7 @@ def _may_be_rollback(stack: StackDescription, subnets: Sequence[str]) -> bool:
     A description from before a rollback shows either the failed update with its other subnets, or the stack at rest
     with these ones. For an update, it is the other way round.
     """
-    has_subnets = stack.parameters.get("SubnetIds", "").replace(",", " ").split() == [*subnets]
+    has_subnets = stack.parameters.get("SubnetIds", "").replace(",", " ").split() == list(subnets)
     return stack.status in ROLLBACK_STATUSES or has_subnets != (
         stack.status == StackStatus.UPDATE_IN_PROGRESS
     )
@@ -403,7 +408,8 @@ def handle_dns_records_resource(request: Event) -> ResourceResponse:
     member = MemberNames(
         *(properties[key] for key in ("HostedZoneId", "Domain", "Name", "Marker", "Address"))
     )
-    zone, tls = HostedZone(member.zone), properties["Tls"] == "on"
+    zone = HostedZone(member.zone)
+    tls = properties["Tls"] == "on"
     follows_votes = properties.get("PublishWhen") == "voting"
     if request["RequestType"] == "Delete":
         members = select_names_to_delete(member, retry_while_refused(_read_states) if follows_votes else ())
@@ -478,8 +484,10 @@ def handle_public_address_resource(request: Event) -> ResourceResponse:
 
     This runs before the instance is launched, and whenever the setting changes.
     """
-    properties, old_properties = request["ResourceProperties"], request.get("OldResourceProperties", {})
-    interface, setting = properties["NetworkInterface"], properties["PublicAddresses"]
+    properties = request["ResourceProperties"]
+    old_properties = request.get("OldResourceProperties", {})
+    interface = properties["NetworkInterface"]
+    setting = properties["PublicAddresses"]
     result = ResourceResponse(interface, {"PrivateAddress": properties["PrivateAddress"]})
     changed = setting != old_properties.get("PublicAddresses", SUBNET_DEFAULT)
     if request["RequestType"] != "Delete" and (setting != SUBNET_DEFAULT or changed):

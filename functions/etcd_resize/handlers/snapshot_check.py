@@ -112,7 +112,8 @@ def verify_newest_snapshot_and_store_result(stack: ManagedStack, budget: float, 
     snapshot = services.snapshots.describe_newest_snapshot(stack.cluster)
     if snapshot is None:
         return {"Nothing": "there is no snapshot yet"}
-    started_at, failure = services.clock.monotonic(), None
+    started_at = services.clock.monotonic()
+    failure = None
     result = SnapshotCheckResult(0.0, snapshot.uri, memory_mb=memory_mb)
     try:
         limits = Limits(time.monotonic() + budget, memory_mb)
@@ -300,7 +301,8 @@ def _measure_resident_memory_bytes() -> int:
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Check the newest snapshot, or report the size of its key prefixes for ``{"action": "prefixes"}``."""
     stack = ManagedStack(create_services(), os.environ["STATE_PREFIX"])
-    budget, memory_mb = get_time_budget(context), int(context.memory_limit_in_mb)
+    budget = get_time_budget(context)
+    memory_mb = int(context.memory_limit_in_mb)
     if isinstance(event, Mapping) and event.get("action") == ReportPrefixUsage.wire_name:
         return ReportPrefixUsage.serialize_response(
             report_key_prefix_usage(stack, Limits(time.monotonic() + budget, memory_mb))

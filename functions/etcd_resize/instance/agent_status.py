@@ -57,7 +57,8 @@ def parse_status(text: str) -> InstanceStatus:
 
 def parse_cpu_sample(text: str) -> CpuSample | None:
     """Parse the response to a request for a CPU sample. Return None if the agent has not taken one."""
-    wait, pause = _find_integer(text, "cpu-wait-percent"), _find_integer(text, "cpu-pause-milliseconds")
+    wait = _find_integer(text, "cpu-wait-percent")
+    pause = _find_integer(text, "cpu-pause-milliseconds")
     return None if wait is None or pause is None else CpuSample(wait, pause)
 
 
@@ -74,7 +75,8 @@ def _is_complete(details: str, protocol: int) -> bool:
 def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) -> InstanceStatus:
     """Add the fields that an instance reports once it has installed etcd."""
     lines = details.splitlines()
-    exit_count, revision = _find_integer(details, "joined"), _find_integer(details, "resting")
+    exit_count = _find_integer(details, "joined")
+    revision = _find_integer(details, "resting")
     return replace(
         evidence,
         state=READY,
@@ -97,7 +99,8 @@ def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) ->
 
 def _parse_evidence(details: str) -> InstanceStatus:
     """Parse the lines that help to diagnose an outage. An agent omits each line whose value it cannot find out."""
-    read_only, stalled_peers = _find_value(details, "disk-read-only"), _find_value(details, "stalled-peers")
+    read_only = _find_value(details, "disk-read-only")
+    stalled_peers = _find_value(details, "stalled-peers")
     return InstanceStatus(
         protocol=_find_integer(details, "protocol") or LEGACY_PROTOCOL,
         fatal_error=_find_value(details, "fatal-error"),

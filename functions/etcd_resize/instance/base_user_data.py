@@ -168,7 +168,9 @@ keys."""
 Finding: TypeAlias = tuple[str, str, str, str]
 """A problem in a document: what is wrong, in which section, in which entry, and the end of the error message."""
 
-STRING, INTEGER, BOOLEAN = "a string", "a whole number", "true or false"
+STRING = "a string"
+INTEGER = "a whole number"
+BOOLEAN = "true or false"
 
 _STRING_LIST: Schema = [STRING]
 _RESOURCE: Schema = {
@@ -373,7 +375,8 @@ def _find_unit_problems(document: Document) -> Iterator[Finding]:
     stems = Counter(_get_entry_name(unit).rpartition(".")[0] for unit in units)
     all_units_text = str(units)
     for unit in units:
-        name, contents = _get_entry_name(unit), unit.get("contents")
+        name = _get_entry_name(unit)
+        contents = unit.get("contents")
         if name and not _UNIT_NAME_PATTERN.fullmatch(name):
             yield "a name without a suffix like .service", "systemd.units", name, ""
         if name in {"etcd.service", "etcd2.service"} and contents and not unit.get("mask"):
@@ -402,7 +405,9 @@ def _find_storage_problems(document: Document, version: tuple[int, int]) -> Iter
     max_mode = 0o7777 if version >= _SPECIAL_BITS_SINCE else 0o777
     for kind in ("files", "directories", "links"):
         for node in get_section_entries(document, "storage", kind):
-            path, mode, section = _get_entry_name(node), node.get("mode"), f"storage.{kind}"
+            path = _get_entry_name(node)
+            mode = node.get("mode")
+            section = f"storage.{kind}"
             if path and not path.startswith("/"):
                 yield "a relative path", section, path, ""
             if kind == "links" and not node.get("target"):

@@ -209,7 +209,8 @@ def build_agent_files(
     options = (
         _ALWAYS_REFUSED_OPTIONS if spec.lenient else {**REFUSED_OPTIONS, **stack_options, **(refused or {})}
     )
-    data_dir, address = environment["ETCD_DATA_DIR"], spec.identity.address
+    data_dir = environment["ETCD_DATA_DIR"]
+    address = spec.identity.address
     contents = {
         "member": _render_shell_variables(environment),
         "refused": "".join(f"{option} {reason}\n" for option, reason in options.items()),

@@ -164,7 +164,7 @@ def _summarize_attempts(attempts: Iterable[Future[list[str]]]) -> NameLookup:
     reason = "the resolver does not answer"
     for attempt in filter(Future.done, attempts):
         try:
-            return NameLookup(tuple(sorted({*attempt.result()})))
+            return NameLookup(tuple(sorted(set(attempt.result()))))
         except socket.gaierror as error:
             reason = error.strerror or str(error)
     return NameLookup(error=reason)

@@ -52,12 +52,12 @@ def _connect_to_own_members(stack: ManagedStack) -> Gateway:
 
 def survey_old_members(context: MaintenanceContext) -> AdoptionSurvey:
     """Examine the cluster and the clients of its old members."""
-    stack, gateway = context.stack, _connect_to_own_members(context.stack)
-    view, state = gateway.view(), stack.state
-    old_members, blocker = (
-        list_old_members(view, state),
-        find_removal_blocker(view, state),
-    )
+    stack = context.stack
+    gateway = _connect_to_own_members(context.stack)
+    view = gateway.view()
+    state = stack.state
+    old_members = list_old_members(view, state)
+    blocker = find_removal_blocker(view, state)
     own_voters = [voter for voter in view.voters if voter not in old_members]
     history = next(iter(_read_activity(gateway, own_voters).values()), MemberActivity("", {}))
     compactions = {
@@ -102,8 +102,10 @@ def _read_activity(gateway: Gateway, members: Sequence[Member]) -> dict[str, Mem
 
 def remove_next_old_member(context: MaintenanceContext, confirmed_ids: Sequence[int]) -> AppliedSteps:
     """Remove one of the old members that have these IDs, and return the steps that were taken."""
-    stack, gateway = context.stack, _connect_to_own_members(context.stack)
-    clock, stabilization = stack.services.clock, stack.settings.stabilization_seconds
+    stack = context.stack
+    gateway = _connect_to_own_members(context.stack)
+    clock = stack.services.clock
+    stabilization = stack.settings.stabilization_seconds
     gate = PlanGate(stack, gateway, "etcd-resize adopt", lock_timeout=LOCK_TIMEOUT_SECONDS)
     applied_steps: list[str] = []
 

@@ -25,7 +25,8 @@ MAX_UNOWNED_PREFIXES = 10
 def _read_users_and_roles(context: MaintenanceContext) -> tuple[list[users.UserAccount], list[str]]:
     """Return etcd's users with their permissions, and the names of all roles."""
     listed_users, listed_roles = context.gateway.auth(("UserList", {}), ("RoleList", {}), changes=False)
-    names, roles = listed_users.get("users", []), listed_roles.get("roles", [])
+    names = listed_users.get("users", [])
+    roles = listed_roles.get("roles", [])
     responses = context.gateway.auth(*users.build_account_queries(names, roles), changes=False)
     return users.parse_accounts(names, roles, responses), roles
 
@@ -45,7 +46,8 @@ def list_users_and_access_gaps(context: MaintenanceContext) -> operations.UserLi
     has_kubernetes = any(context.gateway.first_keys(users.encode_key_ranges(clients.KUBERNETES_KEY_RANGES)))
     # These keys are reported under LockedOut.
     kubernetes = users.UserAccount("Kubernetes", (), clients.KUBERNETES_KEY_RANGES)
-    ranges, unowned = users.find_root_only_key_ranges([*accounts, kubernetes]), list[str]()
+    ranges = users.find_root_only_key_ranges([*accounts, kubernetes])
+    unowned = list[str]()
     while ranges and len(unowned) < MAX_UNOWNED_PREFIXES:
         keys = context.gateway.first_keys(ranges)
         remainders = [
@@ -59,14 +61,14 @@ def list_users_and_access_gaps(context: MaintenanceContext) -> operations.UserLi
         "Authentication": "enabled" if context.gateway.asks_for_users() else "disabled",
         "Users": {account.name: account.access_description for account in accounts},
         "Unowned": sorted(unowned),
-        "LockedOut": [
-            *map(
+        "LockedOut": list(
+            map(
                 str,
                 clients.find_clients_that_auth_would_lock_out(
                     issued, accounts, has_kubernetes=has_kubernetes
                 ),
             )
-        ],
+        ),
     }
 
 

@@ -98,7 +98,8 @@ def _list_certificates(stack: ManagedStack, authority: CertificateAuthority) -> 
 
     This first records the stack's shared client certificate in the registry, if it is not there yet.
     """
-    now, clients = stack.services.clock.time(), renewal.record_shared_client_certificate(stack, authority)
+    now = stack.services.clock.time()
+    clients = renewal.record_shared_client_certificate(stack, authority)
     return {
         "Certificates": [
             operations.ListedCertificate(
@@ -115,7 +116,8 @@ def _issue_certificate(
 ) -> operations.Issuance:
     """Issue or renew a client certificate, and return its files."""
     is_renewal = isinstance(request, operations.RenewCertificate)
-    name, now = request.name, stack.services.clock.time()
+    name = request.name
+    now = stack.services.clock.time()
     if not issuing.matches_shared_key_checksum(authority, request.proof):
         raise Refused(
             "the request does not prove access to the shared bundle", "run etcd-resize client again"
@@ -231,7 +233,7 @@ def _revoke_certificates_and_distribute_crl(
 
     renewal.update_client_registry(stack, mark_revoked)
     unfinished = renewal.distribute_crl(stack, authority, is_new=bool(selected))
-    return {"Revoked": len(selected), "Unfinished": [*map(str, unfinished)]}
+    return {"Revoked": len(selected), "Unfinished": list(map(str, unfinished))}
 
 
 def _restart_members_to_disconnect_clients(
@@ -250,7 +252,7 @@ def _restart_members_to_disconnect_clients(
     gate = PlanGate(stack, gateway, "the disconnection of revoked clients")
     rotation = renewal.AuthorityRotation(stack, authority, gateway, gate)
     registry = services.state_store.read_client_certificate_registry(stack.prefix)
-    restarted = [*registry.restarted_members]
+    restarted = list(registry.restarted_members)
     busy_error = Refused(
         "the members cannot restart while the stack is being updated or repaired",
         "run the same command again when etcd-resize status shows that this has finished",

@@ -66,7 +66,8 @@ class BackgroundRead:
 
     def __init__(self, stack: ManagedStack, observed: Observations, topic: Topic, read: TopicReader) -> None:
         """Start the read."""
-        self._initial, self._topic = observed, topic
+        self._initial = observed
+        self._topic = topic
         self._task: Future[Observations] = stack.services.run_in_background(
             partial(read_topic, stack, observed, topic, read)
         )
@@ -106,7 +107,9 @@ class _LimitedAdapter:
     """A wrapper for the adapter of a service that abandons its reads at a deadline, but never a change."""
 
     def __init__(self, services: Services, name: str, deadline: Deadline) -> None:
-        self._services, self._name, self._deadline = services, name, deadline
+        self._services = services
+        self._name = name
+        self._deadline = deadline
 
     def __getattr__(self, method_name: str) -> Any:
         method = getattr(getattr(self._services, self._name), method_name)

@@ -117,7 +117,8 @@ class Defragmentation:
     def _plan_next_steps(self, view: ClusterView, progress: Progress) -> Plan:
         # A resize can begin at any time, and no member may restart during one. The stored state is read each time,
         # because this function has no permission to ask CloudFormation.
-        state, now = self.context.stack.state, self.context.stack.services.clock.time()
+        state = self.context.stack.state
+        now = self.context.stack.services.clock.time()
         is_busy = is_change_running(state, now) or is_recovery_pending(state)
         statuses = self._read_statuses_of_large_members(view).items()
         drainable = {member_id for member_id, status in statuses if status.supports_drain and not is_busy}

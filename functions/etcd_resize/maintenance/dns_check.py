@@ -30,11 +30,15 @@ class NameCheck:
         self, stack: ManagedStack, observed: Observations, description: BackgroundRead, deadline: Deadline
     ) -> None:
         """Start the check, unless the stack has no names. ``description`` reads the stack from CloudFormation."""
-        self._stack, self._state, self._clock = stack, observed.state, stack.services.clock
+        self._stack = stack
+        self._state = observed.state
+        self._clock = stack.services.clock
         self._deadline = deadline
         self._evidence: dns_check.NameEvidence | None = None
         """The evidence so far. The background task replaces it after each step."""
-        self._previous, self._failure, self._task = NameHistory(), "", None
+        self._previous = NameHistory()
+        self._failure = ""
+        self._task = None
         if not observed.state.dns_names:
             return
         try:
@@ -48,7 +52,8 @@ class NameCheck:
 
     def _select_names(self, observed: Observations) -> dns_check.NameEvidence | None:
         """Return the names to check with their history, or None if the stack may be changing them."""
-        domain, tls = self._stack.settings.domain, self._stack.settings.tls_settings is not None
+        domain = self._stack.settings.domain
+        tls = self._stack.settings.tls_settings is not None
         endpoints = derive_client_endpoints(self._state, domain, tls=tls)
         evidence = dns_check.select_names_to_check(
             self._state, observed.deployed, domain, endpoints, observed.now
@@ -111,7 +116,8 @@ def record_published_names(stack: ManagedStack, served_names: Collection[str], *
     ``served_names`` are those that Route 53 is known to serve, and ``has_resolved`` says whether the VPC has resolved
     one. Every other name may have been deleted and created again since the last health check, so it counts as new.
     """
-    state, now = stack.state, stack.services.clock.time()
+    state = stack.state
+    now = stack.services.clock.time()
     if not state.dns_names:
         return
     zone, domain = state.dns_names[0].place

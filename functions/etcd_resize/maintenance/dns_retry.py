@@ -35,7 +35,8 @@ def retry_failed_publication(stack: ManagedStack, state: State, view: ClusterVie
 
 def _publish_voters(stack: ManagedStack, state: State, view: ClusterView) -> bool:
     """Correct the records that nobody has edited. Return False, and change nothing, if the view may be outdated."""
-    members, tls = state.dns_names, stack.settings.tls_settings is not None
+    members = state.dns_names
+    tls = stack.settings.tls_settings is not None
     zone = stack.services.open_hosted_zone(members[0].zone)
     existing = zone.list_records(members[0].domain)
     # Each event and each recovery writes the state before it changes anything.

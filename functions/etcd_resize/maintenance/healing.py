@@ -96,10 +96,12 @@ def heal_dead_member(
     ``report`` must be current. ``replace_after`` is the number of seconds after which a dead member is replaced.
     With ``read_only``, the step is only returned, and nothing is started or written.
     """
-    services, prefix = stack.services, stack.prefix
+    services = stack.services
+    prefix = stack.prefix
 
     def plan_and_heal(view: ClusterView) -> AutomationStatus:
-        now, previous = services.clock.time(), services.state_store.read_member_outages(prefix)
+        now = services.clock.time()
+        previous = services.state_store.read_member_outages(prefix)
         desired_members = tuple(managed.desired for managed in report.observed.state.members)
         current = compute_current_outages(now, view, desired_members, previous)
         if current.members:
@@ -260,13 +262,15 @@ def replace_outdated_members_if_due(
     week in which members may be replaced. With ``read_only``, the step is only returned, and nothing is started or
     written.
     """
-    services, prefix = stack.services, stack.prefix
+    services = stack.services
+    prefix = stack.prefix
 
     def plan_and_refresh(view: ClusterView) -> AutomationStatus:
         # Read this before the stack's status. Otherwise, an update that begins now would look like one that has
         # failed.
         last = services.state_store.read_last_instance_refresh(prefix)
-        now, managed_members = services.clock.time(), report.observed.state.members
+        now = services.clock.time()
+        managed_members = report.observed.state.members
         newest = services.images.get_newest_image_id(stack.name, bypass_cache=is_in_refresh_window(now, hour))
         refreshing = RefreshState(
             now=now,

@@ -109,7 +109,8 @@ class LogSaver:
     """
 
     def __init__(self, stack: ManagedStack, desired_members: Collection[DesiredMember]) -> None:
-        self._stack, self._desired_members = stack, desired_members
+        self._stack = stack
+        self._desired_members = desired_members
         self._is_first_view = True
         self._attempted: set[DesiredMember] = set()
         self._uploads: list[futures.Future[None]] = []

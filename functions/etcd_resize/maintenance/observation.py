@@ -91,9 +91,11 @@ def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Obse
                 gateway, replace(observed, problem=problem, no_member_responds=True)
             )
         return replace(observed, problem=error.problem, locked_out=isinstance(error, LockedOut))
-    view, observed = result.view, replace(observed, instance_statuses=statuses)
+    view = result.view
+    observed = replace(observed, instance_statuses=statuses)
     if state.cluster_id != view.cluster_id:
-        own_id, other_id = format_hex_id(state.cluster_id), format_hex_id(view.cluster_id)
+        own_id = format_hex_id(state.cluster_id)
+        other_id = format_hex_id(view.cluster_id)
         difference = f"the cluster {other_id} answers, but the stored ID of {observed.cluster} is {own_id}"
         return replace(observed, problem=Problem("foreign", difference), foreign_view=view)
     return replace(
@@ -184,7 +186,8 @@ def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, s
     There is no history during a repair, which stops members on purpose, or while the functions cannot see whether the
     members are up.
     """
-    state, view = observed.state, observed.view or observed.foreign_view
+    state = observed.state
+    view = observed.view or observed.foreign_view
     if state.recovery.unfinished or not (view or observed.no_member_responds):
         return observed
     state_store = stack.services.state_store

@@ -37,7 +37,9 @@ def find_paused_clusters(store: KeyValueStore, *, delete_resumed: bool) -> tuple
     With ``delete_resumed``, the records of the other clusters are deleted, so that a later pause for maintenance is
     not attributed to the recovery.
     """
-    paused, resumed, start = list[str](), list[bytes](), patroni.PAUSE_RECORD_PREFIX
+    paused = list[str]()
+    resumed = list[bytes]()
+    start = patroni.PAUSE_RECORD_PREFIX
     try:
         for record in store.list_keys(start, compute_range_end(start)):
             config_key = record.removeprefix(start)
@@ -58,4 +60,4 @@ def find_paused_clusters(store: KeyValueStore, *, delete_resumed: bool) -> tuple
 
 def find_live_prefixes(store: KeyValueStore, keys: Iterable[str]) -> list[str]:
     """Return the prefixes of the Patroni clusters whose marker keys are among ``keys``. Both are in base64."""
-    return sorted(map(encode_key, find_patroni_prefixes({*map(decode_key, keys)}, store.read_value)))
+    return sorted(map(encode_key, find_patroni_prefixes(set(map(decode_key, keys)), store.read_value)))

@@ -7,7 +7,10 @@ from dataclasses import dataclass
 from etcd_resize.model.formats.serialization import json_keys
 from etcd_resize.model.probes.load import CpuSample
 
-UNREACHABLE, INSTALLING, READY, FAILED = "silent", "installing", "ready", "failed"
+UNREACHABLE = "silent"
+INSTALLING = "installing"
+READY = "ready"
+FAILED = "failed"
 UNKNOWN = "unknown"
 """The state of an instance that responds, but whose response is incomplete or not understood."""
 LEGACY_PROTOCOL, SIGNED_PROTOCOL = 1, 2
@@ -57,7 +60,9 @@ class UploadResult:
         return self.problem == "the database is too large"
 
 
-STAGING_RUNNING, STAGING_READY, STAGING_FAILED = "running", "ready", "failed"
+STAGING_RUNNING = "running"
+STAGING_READY = "ready"
+STAGING_FAILED = "failed"
 
 REPLAY_RUNNING = "running"
 """The agent is carrying out a stop command, and waits for etcd to apply its write-ahead log to the database."""

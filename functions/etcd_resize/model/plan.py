@@ -327,6 +327,7 @@ def parse_first_step_from_log_line(line: str) -> tuple[str, bool]:
     Return the description of the step, and a flag that is true for a ``Wait`` step. The description is empty if the
     log line contains no step.
     """
-    match, wait_prefix = _FIRST_STEP_PATTERN.search(line), Wait.text.format(reason="")
+    match = _FIRST_STEP_PATTERN.search(line)
+    wait_prefix = Wait.text.format(reason="")
     text = match[1].strip() if match and match[1].strip() != _DONE_TEXT else ""
     return strip_member_ids(text.removeprefix(wait_prefix)), text.startswith(wait_prefix)

@@ -91,7 +91,8 @@ def find_disruption(step: Step | None, view: ClusterView) -> Disruption | None:
         case Drain(member) | Defragment(member) | RestartMember(member):
             effect = Effect.STOP
         case RebootInstance(desired) if listed := view.find_member_by_url(desired.identity.peer_url):
-            effect, member = Effect.STOP, listed
+            effect = Effect.STOP
+            member = listed
         case RemoveMember(member):
             effect = Effect.REMOVE
         case MoveLeader(_, member):

@@ -86,14 +86,16 @@ def find_join_obstacles(member: NewMember, cluster: RunningCluster) -> list[Join
     obstacles = [_find_architecture_obstacle(member)]
     if cluster.members:
         obstacles += [_find_version_obstacle(member, cluster), _find_quota_obstacle(member, cluster)]
-    return [*filter(None, obstacles)]
+    return list(filter(None, obstacles))
 
 
 def _find_version_obstacle(member: NewMember, cluster: RunningCluster) -> JoinObstacle | None:
-    new, running = parse_version(member.version), parse_version(cluster.version)
+    new = parse_version(member.version)
+    running = parse_version(cluster.version)
     if not (new and running and (error := releases.find_version_conflict(member.version, [cluster.version]))):
         return None
-    text, parameter = error.problem.text, member.version_parameter
+    text = error.problem.text
+    parameter = member.version_parameter
     alternative = error.problem.remedy if new > running else ""
     working = releases.choose_next_upgrade_version(cluster.version, [cluster.version])
     if parameter == "EtcdVersion":
@@ -121,7 +123,8 @@ def _find_quota_obstacle(member: NewMember, cluster: RunningCluster) -> JoinObst
 
 
 def _find_architecture_obstacle(member: NewMember) -> JoinObstacle | None:
-    needed, image = get_instance_type_architecture(member.instance_type), member.image_architecture
+    needed = get_instance_type_architecture(member.instance_type)
+    image = member.image_architecture
     if needed in {"", image} or image not in _BURSTABLE_FAMILIES:
         return None
     size = member.instance_type.partition(".")[2]

@@ -366,7 +366,7 @@ def _plan_early_join_commands(
         _is_departing(target, member) and not member.health.serving for member in view.voters
     ):
         return ()
-    ready = [*takewhile(lambda desired: observed.get_instance_status(desired).state == READY, new_members)]
+    ready = list(takewhile(lambda desired: observed.get_instance_status(desired).state == READY, new_members))
     if len(ready) == len(new_members):
         return ()
     commands = (
@@ -467,7 +467,8 @@ def _plan_add_learner(
     the same reason, EC2 protection is enabled while this instance's etcd receives the data.
     """
     desired = new_members[0]
-    name, status = desired.name, observed.get_instance_status(desired)
+    name = desired.name
+    status = observed.get_instance_status(desired)
     if progress.unstarted.count(desired.identity.peer_url) >= MAX_JOIN_ATTEMPTS:
         cause = explain_failed_start(name, status)
         reason = f"{name} was added {MAX_JOIN_ATTEMPTS} times, and its etcd did not start: {cause.text}"
@@ -781,7 +782,8 @@ def _find_removal_blocker(
             or _plan_wait_if_staying_member_unhealthy(target, staying)
             or plan_wait_if_removal_unsafe(view, *departing)
         )
-    assessment, is_corrupt = assess_view(view), bool(view.find_alarms(CORRUPT_ALARM))
+    assessment = assess_view(view)
+    is_corrupt = bool(view.find_alarms(CORRUPT_ALARM))
     refusal = plan_departure(assessment, assessment.select(*departing), has_corrupt_alarm=is_corrupt).refusal
     return plan_wait_until_safe(refusal.text, refusal.remedy) if refusal else None
 

@@ -120,7 +120,8 @@ def plan_wait_if_no_quorum(view: ClusterView) -> Wait | None:
     if assess_view(view).quorum == Quorum.UNKNOWN:
         summary = f"as far as the functions can see, {summary}"
     elif any(voter.health.leader == voter.id for voter in voters) and not down:
-        summary, advice = "the cluster serves no reads in time", "its leader may be too slow"
+        summary = "the cluster serves no reads in time"
+        advice = "its leader may be too slow"
     reason = (
         f"{summary}: {len(voters) - len(down)} of {len(voters)} voting members answer,"
         f" and {needed} must; {advice}"
@@ -215,7 +216,7 @@ def plan_refusal_if_wrong_peer_port(members: Iterable[Member], own_hosts: Collec
     ``own_hosts`` contains the addresses of the stack's members.
     """
     for member in members:
-        address = next(iter(member.hosts & {*own_hosts}), "")
+        address = next(iter(member.hosts & set(own_hosts)), "")
         if address and all(urlsplit(url).port != PEER_PORT for url in member.peer_urls):
             url = member.peer_urls[0]
             expected = build_peer_url(address, tls=is_tls(url))
@@ -239,7 +240,7 @@ def plan_wait_if_unhealthy(
     if not unhealthy_voters:
         return None
     for member in unhealthy_voters:
-        if own_hosts is not None and not member.hosts & {*own_hosts}:
+        if own_hosts is not None and not member.hosts & set(own_hosts):
             reason = (
                 f"{member.label} is not healthy, and does not belong to this stack: start it again,"
                 f" or if it is lost, run etcdctl member remove {format_hex_id(member.id)}, then deploy again"

@@ -65,7 +65,8 @@ class Verdict:
 
 def judge_stop(assessment: Assessment, members: Collection[AssessedMember]) -> Verdict:
     """Judge whether these members may be stopped at the same time, as a restart does."""
-    voters, links = assessment.voters, assessment.report.links
+    voters = assessment.voters
+    links = assessment.report.links
     stopping = [member for member in members if member.may_vote]
     if not stopping or assessment.quorum == Quorum.LOST:
         return Verdict()
@@ -107,7 +108,8 @@ def _judge_stop_without_sight(
 
 def judge_removal(assessment: Assessment, members: Sequence[AssessedMember]) -> Verdict:
     """Judge whether these members may be removed from the cluster one after the other."""
-    voters, verdict = assessment.voters, Verdict()
+    voters = assessment.voters
+    verdict = Verdict()
     for member in members:
         if member.role == Role.LEARNER and assessment.report.has_quorum:
             continue
@@ -128,7 +130,8 @@ def _judge_membership(assessment: Assessment, voters: Sequence[AssessedMember], 
     """Judge a change after which the cluster has these voters. ``change`` begins the reason for a refusal."""
     if verdict := _prove_quorum(assessment, voters, len(voters)):
         return verdict
-    reason, needed = f"{change} the cluster would have no quorum", compute_quorum_size(len(voters))
+    reason = f"{change} the cluster would have no quorum"
+    needed = compute_quorum_size(len(voters))
     down = [voter for voter in voters if not voter.is_serving]
     if (count := len(voters) - len(down)) >= needed:
         return Verdict(Risk.UNSAFE, reason, _suggest_remedies(assessment, ()))
@@ -139,7 +142,8 @@ def _judge_membership(assessment: Assessment, voters: Sequence[AssessedMember], 
 
 def _prove_quorum(assessment: Assessment, available: Collection[AssessedMember], size: int) -> Verdict | None:
     """Return a verdict if those of the available voters that serve are a quorum of ``size`` voters, or else None."""
-    serving, links = [voter for voter in available if voter.is_serving], assessment.report.links
+    serving = [voter for voter in available if voter.is_serving]
+    links = assessment.report.links
     if assessment.leader in serving and len(serving) >= compute_quorum_size(size):
         return Verdict()  # A member can serve only through the leader, which proves the link between them.
     if not can_form_quorum(serving, size, links):
@@ -154,7 +158,8 @@ def _prove_quorum(assessment: Assessment, available: Collection[AssessedMember],
 
 def _suggest_remedies(assessment: Assessment, stopping: Collection[AssessedMember]) -> str:
     """Say what would give the cluster a vote to spare."""
-    links, remedies = assessment.report.links, []
+    links = assessment.report.links
+    remedies = []
     if any(voter not in stopping for voter in assessment.unhealthy_voters):
         remedies.append("first restart the members that are down")
     if any(member.condition == Condition.UNSEEN and not member.has_known_cause for member in stopping):
@@ -173,10 +178,11 @@ def choose_successor(
     the most other followers, and has applied the most entries. A corrupt member is never chosen, because a leader
     sends its data to any member that falls behind.
     """
-    links, leader = assessment.report.links, assessment.leader
+    links = assessment.report.links
+    leader = assessment.leader
     if links and leader:  # A member that serves reaches the leader, even if only one of the two can connect.
         proved = [{leader.id, voter.id} for voter in assessment.voters if voter.is_serving]
-        links = replace(links, broken=tuple(link for link in links.broken if {*link} not in proved))
+        links = replace(links, broken=tuple(link for link in links.broken if set(link) not in proved))
     memberships = [
         [voter for voter in assessment.voters if voter not in leaving[:count]]
         for count in range(len(leaving) + 1)

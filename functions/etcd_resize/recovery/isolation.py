@@ -70,7 +70,9 @@ def _stop_diverged_members(
 
     Return the members that have accepted the command, and the reason for each of the others by its name.
     """
-    stack, stopping, failures = client.stack, {}, {}
+    stack = client.stack
+    stopping = {}
+    failures = {}
     with Gate(stack.services.state_store, stack.prefix, stack.services.clock, REPAIR_COMMAND) as gate:
         members, disruption = _find_members_to_stop(stack, state, names)
         if gate.reserve(disruption):
@@ -115,7 +117,8 @@ def _save_database(
     client: MemberDataClient, state: State, divergence: Divergence, member: DesiredMember
 ) -> str:
     """Wait until the member's etcd has stopped, store its database as a snapshot, and return the snapshot's URI."""
-    stack, status = client.stack, client.wait_until_stopped(member)
+    stack = client.stack
+    status = client.wait_until_stopped(member)
     prefix = snapshot_names.format_split_name_prefix(stack.services.clock.time())
     name = snapshot_names.format_name(prefix, status.revision, member.name)
     upload = client.upload_database(member)
@@ -129,7 +132,8 @@ def _save_database(
 
 def _record_divergences(stack: ManagedStack, state: State, divergences: Collection[Divergence]) -> None:
     """Store these divergences in the health history, in place of earlier ones of the same instances."""
-    store, instances = stack.services.state_store, {divergence.instance for divergence in divergences}
+    store = stack.services.state_store
+    instances = {divergence.instance for divergence in divergences}
     for _ in range(MAX_WRITE_ATTEMPTS):
         history = store.read_health_history(stack.prefix)
         if history.cluster_id != state.cluster_id:

@@ -72,7 +72,8 @@ class RecoveryObserver:
         administrative access to etcd.
         """
         observation = self._preparation.retry(lambda: self._observe(state))
-        is_restore, has_quorum = bool(self._preparation.requested_snapshot), observation.has_quorum
+        is_restore = bool(self._preparation.requested_snapshot)
+        has_quorum = observation.has_quorum
         # A restore needs no data from an instance without an agent, so the command can stop it through EC2.
         running_members = (
             observation.survivors.responding_members
@@ -192,7 +193,8 @@ class RecoveryObserver:
             # Another cluster now has these addresses.
             if view and view.cluster_id != state.cluster_id:
                 view = None
-        foreign_members, has_quorum = [*state.external_endpoints], bool(view and view.has_quorum)
+        foreign_members = list(state.external_endpoints)
+        has_quorum = bool(view and view.has_quorum)
         if view and has_quorum:
             foreign_members = [member.label for member in view.members if not member.hosts & state.addresses]
             serving_hosts = {

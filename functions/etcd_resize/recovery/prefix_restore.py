@@ -123,7 +123,9 @@ class PrefixRestore:
         self, stack: ManagedStack, folder: PrefixRestoreFolder, request: PrefixRestoreRequest, budget: float
     ) -> None:
         """Verify the caller's proof of access, the prefix and the state of the stack."""
-        self._stack, self._folder, self._request = stack, folder, request
+        self._stack = stack
+        self._folder = folder
+        self._request = request
         self._clock = stack.services.clock
         self._deadline = self._clock.monotonic() + budget
         self._run_folder = format_run_folder(stack.cluster, request.run)
@@ -178,7 +180,8 @@ class PrefixRestore:
         end = next_key or decisions.compute_range_end(self._prefix)
         page = self._call_with_retries(lambda: self._gateway.read_key_page(start, end))
         if page.next_key:
-            keys, next_key = keys[: bisect_left(keys, page.next_key)], page.next_key
+            keys = keys[: bisect_left(keys, page.next_key)]
+            next_key = page.next_key
         patroni_prefixes = index.patroni_prefixes | self._find_live_patroni_prefixes(keys, page)
         rules = decisions.RestoreRules(
             self._request.overwrite, plan.revision, self._get_max_request_bytes(), patroni_prefixes
@@ -260,10 +263,8 @@ class PrefixRestore:
         """Let the proxy function apply one batch, and return the progress after it."""
         url = self._folder.presign_object(self._run_folder + batch.sha256)
         rejected = self._call_with_retries(lambda: self._gateway.write_batch(url, batch.sha256))
-        conflicting, too_large = (
-            [*map(decode_key, rejected.conflicting)],
-            [*map(decode_key, rejected.too_large)],
-        )
+        conflicting = list(map(decode_key, rejected.conflicting))
+        too_large = list(map(decode_key, rejected.too_large))
         return replace(
             progress,
             finished_batches=progress.finished_batches + 1,

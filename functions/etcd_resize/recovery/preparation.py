@@ -35,7 +35,10 @@ class DataPreparation:
     """Prepares the data for one recovery request. For a restore, the constructor reads the requested snapshot."""
 
     def __init__(self, stack: ManagedStack, state: State, request: RecoveryRequest, deadline: float) -> None:
-        self._stack, self._services, self._request, self._deadline = stack, stack.services, request, deadline
+        self._stack = stack
+        self._services = stack.services
+        self._request = request
+        self._deadline = deadline
         self.member_data = MemberDataClient(stack, state.stack_id, deadline)
         self.restore_sources = RestoreSources(
             stack.services,
@@ -120,7 +123,8 @@ class DataPreparation:
         self._check_patroni_is_paused_as_confirmed(summary)
         if summary is None and data.owner and data.owner.name == self._request.keep_data_of:
             summary = self._request.confirmed_summary  # The preview has read this data.
-        clock, seconds = self._services.clock, get_demotion_wait(summary)
+        clock = self._services.clock
+        seconds = get_demotion_wait(summary)
         if seconds:
             wait = Wait("patroni", "etcd stays down until Patroni has demoted its primaries", seconds)
             logger.info("%s%s", PLAN_LOG_PREFIX, Plan("protect Patroni", (wait,)))
@@ -135,7 +139,7 @@ class DataPreparation:
         if (confirmed := self._request.confirmed_summary) is None:
             return
         paused = summary.paused_prefixes if summary else ()
-        if changed := sorted({*paused} ^ {*confirmed.paused_prefixes}):
+        if changed := sorted(set(paused) ^ set(confirmed.paused_prefixes)):
             raise Refused(
                 f"the search for Patroni clusters now has another result for {', '.join(changed)}",
                 "run this again",

@@ -150,7 +150,10 @@ class _RecoveryProcedure:
     def __init__(
         self, stack: ManagedStack, request: RecoveryRequest, preparation: DataPreparation, deadline: float
     ) -> None:
-        self._stack, self._request, self._preparation, self._deadline = stack, request, preparation, deadline
+        self._stack = stack
+        self._request = request
+        self._preparation = preparation
+        self._deadline = deadline
         self._clock = stack.services.clock
         self._observer = RecoveryObserver(stack, preparation, request)
         self._sources = RepairSources(stack, request, preparation)
@@ -239,7 +242,8 @@ class _RecoveryProcedure:
 
     def _stage_data(self, step: phases.StageData) -> None:
         """Make a member build the new data. That can take minutes, so then check the snapshot and the cluster again."""
-        state, preparation = self._stack.state, self._preparation
+        state = self._stack.state
+        preparation = self._preparation
         revision = staging.compute_staged_revision(state, self._observation.view, step.snapshot)
         result = preparation.retry(
             lambda: preparation.member_data.stage_snapshot(step.member, step.snapshot, revision)
@@ -491,7 +495,8 @@ class _RecoveryProcedure:
             return
         # An instance that is still stopped has failed in etcdutl. The error of its etcd is then an earlier one.
         output = status.last_message if status.stopped else status.fatal_error or status.last_message
-        is_damaged, failed_members = indicates_damaged_data(output), self._progress.failed_members
+        is_damaged = indicates_damaged_data(output)
+        failed_members = self._progress.failed_members
         may_be_failed_download = data.snapshot and status.stopped and not may_indicate_damaged_data(output)
         # If the instances or S3 are at fault, other data would fail in the same way.
         if is_last_candidate and (

@@ -31,8 +31,10 @@ class SnapshotIndex:
 
     def __init__(self, read: ReadAt, prefix: bytes) -> None:
         """Read all revisions of a snapshot. Raise Refused if the index would not fit into memory."""
-        self._read, self._locations = read, dict[bytes, int]()
-        index_bytes, outer_markers = 0, set(list_boundary_patroni_markers([prefix]))
+        self._read = read
+        self._locations = dict[bytes, int]()
+        index_bytes = 0
+        outer_markers = set(list_boundary_patroni_markers([prefix]))
         for key, offset, length in snapshot_file.iter_record_locations(read):
             if not (key.startswith(prefix) or key in outer_markers):
                 continue
@@ -54,7 +56,8 @@ class SnapshotIndex:
 
     def select_keys(self, start: bytes, max_count: int, max_bytes: int) -> tuple[list[bytes], bytes]:
         """Return the keys from ``start`` on until a limit is reached, and the key after them or empty bytes."""
-        selected, size = list[bytes](), 0
+        selected = list[bytes]()
+        size = 0
         for position in range(bisect_left(self.keys, start), len(self.keys)):
             key = self.keys[position]
             if len(selected) == max_count or size >= max_bytes:

@@ -207,8 +207,11 @@ class RepairSources:
 
         The search goes on after a failed call, so that a refusal offers only a way on that works.
         """
-        clock, give_up, search_until = self._stack.services.clock, self._request.give_up, math.inf
-        sources, failures = rank_recovery_sources(members, snapshots), list[RecoverySource]()
+        clock = self._stack.services.clock
+        give_up = self._request.give_up
+        search_until = math.inf
+        sources = rank_recovery_sources(members, snapshots)
+        failures = list[RecoverySource]()
         for index, source in enumerate(sources):
             others = (*failures, *sources[index + 1 :])
             if source.member:

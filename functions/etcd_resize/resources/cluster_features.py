@@ -125,7 +125,8 @@ def _add_dns_names_and_find_obstacle(
 
     The result is empty if the domain resolves in the VPC, and every member's certificate has its names.
     """
-    stack, domain = executor.stack, executor.stack.settings.domain
+    stack = executor.stack
+    domain = executor.stack.settings.domain
     try:
         has_certificates = add_dns_names_to_certificates(stack)
     except Retryable as reason:

@@ -62,7 +62,9 @@ class LastSnapshotSaver:
     """The attempts of one Delete event to save the cluster's data."""
 
     def __init__(self, executor: StepExecutor) -> None:
-        self._executor, self._stack, self._services = executor, executor.stack, executor.stack.services
+        self._executor = executor
+        self._stack = executor.stack
+        self._services = executor.stack.services
         state = executor.stack.state
         # The health report needs a list of desired members, which release 0.2 did not store.
         self._state = replace(state, reconciled_member_lists=state.reconciled_member_lists or ((),))
@@ -320,7 +322,8 @@ class LastSnapshotSaver:
 
     def _keep_snapshot(self, source: RecoverySource) -> str:
         """Verify and copy a snapshot, unless the bucket already keeps it forever, and return the lasting URI."""
-        cluster, folder = self._stack.cluster, self._services.restore_folder
+        cluster = self._stack.cluster
+        folder = self._services.restore_folder
         if snapshot_names.is_permanent(
             source.uri
         ) and source.uri in self._services.snapshots.list_snapshot_uris(cluster):

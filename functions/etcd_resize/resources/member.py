@@ -36,7 +36,8 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
     This handles ``Custom::EtcdMember``. The properties of a new member are stored in its record in S3. Delete
     records that the member has left, and returns nothing.
     """
-    properties, previous = request.properties, request.previous_identity
+    properties = request.properties
+    previous = request.previous_identity
     if isinstance(properties, UserDataPartProperties):
         return {"UserData": _read_user_data_overflow_chunk(services, properties)}
     if not isinstance(properties, MemberProperties):
@@ -59,7 +60,8 @@ def _find_stored_attributes(
     CloudFormation would restart or replace an instance that gets other attributes. This therefore raises Missing if
     they were deleted, and NameCannotChange if the event asks for another name.
     """
-    identity, previous = properties.identity, request.previous_identity
+    identity = properties.identity
+    previous = request.previous_identity
     record = services.state_store.read_member_record(identity)
     stored = _get_attributes(record) if record and record.response else None
     if record and _should_reuse_stored_response(record, request):
@@ -195,7 +197,8 @@ def _build_and_store_launch_attributes(
             "an update to another release cannot replace members",
             "first deploy the release without replacing members, then replace them",
         )
-    stored, settings = stack.stored_settings, stack.settings
+    stored = stack.stored_settings
+    settings = stack.settings
     identity = replace(properties.identity, cluster=stack.cluster, tls=settings.tls_settings is not None)
     token = build_cluster_token(settings.cluster, stored.stack_id)
     version = state.version or stored.version

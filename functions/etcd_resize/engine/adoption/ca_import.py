@@ -51,7 +51,8 @@ def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
     Call this before the stack connects to etcd, because connecting replaces the functions' certificate if the CA
     has changed.
     """
-    tls, services = stack.settings.tls_settings, stack.services
+    tls = stack.settings.tls_settings
+    services = stack.services
     if tls is None:
         return
     is_import = is_import_pending(stack)
@@ -63,7 +64,8 @@ def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
     if not state.members:
         _check_constraints_of_new_authority(stack)
         return
-    before, after = dict(stack.stored_settings.previous_properties), dict(stack.stored_settings.properties)
+    before = dict(stack.stored_settings.previous_properties)
+    after = dict(stack.stored_settings.properties)
     _check_location_change(before, after, is_restored=bool(stack.settings.restore_from))
     previous_release = parse_release_number(before.get("Release", ""))
     if is_import and previous_release < min(stack.settings.template_release, _FIRST_RELEASE_WITH_IMPORT):
@@ -84,7 +86,8 @@ def _check_constraints_of_new_authority(stack: ManagedStack) -> None:
     A CA that is stored, exported or adopted has served a cluster. It is never refused, because that could block a
     recovery.
     """
-    authority, cluster = stack.authority, stack.cluster
+    authority = stack.authority
+    cluster = stack.cluster
     if not (authority and (location := authority.tls_settings.inherited_ca_location)):
         return
     key_store = authority.key_store
@@ -160,7 +163,8 @@ def backfill_peer_name_checks(stack: ManagedStack) -> None:
 
     After the import, nothing else distinguishes them from members that check the name. The lock must be held.
     """
-    stored, state = stack.stored_settings, stack.state
+    stored = stack.stored_settings
+    state = stack.state
     if not any(map(_get_adopted_location, (dict(stored.properties), dict(stored.previous_properties)))):
         return
     members = tuple(

@@ -84,7 +84,7 @@ def examine_existing_members(stack: ManagedStack, state: State, view: ClusterVie
     unreadable = decisions.describe_unreadable_settings(
         dict(stack.settings.launch_settings), dict(stack.settings.etcd_options), tls=settings.tls
     )
-    return [*map(str, (*obstacles, *decisions.find_join_warnings(settings, probes), unreadable))]
+    return list(map(str, (*obstacles, *decisions.find_join_warnings(settings, probes), unreadable)))
 
 
 def check_upgrade_keeps_login(stack: ManagedStack, state: State, view: ClusterView) -> None:
@@ -93,7 +93,8 @@ def check_upgrade_keeps_login(stack: ManagedStack, state: State, view: ClusterVi
     A learner issues no tokens, so the functions could not observe the first new member. An update that keeps the
     selected etcd is never refused, and neither is one that finishes an upgrade.
     """
-    settings, record = stack.settings, stack.stored_settings
+    settings = stack.settings
+    record = stack.stored_settings
     if settings.endpoints or not settings.user or stack.can_log_in_by_certificate:
         return
     if not changes_settings(record, *VERSION_PARAMETERS):
@@ -156,7 +157,7 @@ def _find_obstacles(
         ):
             options = dict(stack.settings.etcd_options)
             obstacles.append(decisions.find_v2_client_obstacle(probes.clients, options))
-    return [*filter(None, obstacles)]
+    return list(filter(None, obstacles))
 
 
 def _find_name_conflict(settings: Settings, members: Sequence[Member]) -> Problem | None:
@@ -180,7 +181,8 @@ def _predict_new_etcd(stack: ManagedStack, cluster_version: str) -> join_version
         source = choose_etcd_source(settings, cluster_version)
     except InvalidRequest:
         return None
-    version, install_method = source.version, RENDERERS[settings.dialect].install_method
+    version = source.version
+    install_method = RENDERERS[settings.dialect].install_method
     if not (source.release or source.image) and install_method == "archive":
         version = releases.find_debian_package_version(stack.stored_settings.image_name)
     has_mirror = bool(settings.release or settings.image)
@@ -214,10 +216,12 @@ def _find_version_obstacle(
 
 def _describe_matching_parameter(stack: ManagedStack, cluster_version: str) -> str:
     """Describe the parameter that gives new members the cluster's minor version, with a checksum if it needs one."""
-    settings, release = stack.settings, join_version.choose_matching_release(cluster_version)
+    settings = stack.settings
+    release = join_version.choose_matching_release(cluster_version)
     if settings.release or settings.image:
         return f"set {'EtcdRelease' if settings.release else 'EtcdImage'} to etcd {release}"
-    install_method, checksum = RENDERERS[settings.dialect].install_method, ""
+    install_method = RENDERERS[settings.dialect].install_method
+    checksum = ""
     if install_method == "archive" and release not in releases.ARCHIVE_CHECKSUMS:
         architecture = releases.substitute_architecture_in_url("{arch}", stack.stored_settings.architecture)
         with suppress(Refused):  # The description then says where the checksum is published.

@@ -21,7 +21,8 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Clock
 from etcd_resize.model.specs import CRL_ETCD_KEY
 
-DISARM_TIMEOUT_SECONDS, DISARM_RETRY_INTERVAL_SECONDS = 10.0, 1.0
+DISARM_TIMEOUT_SECONDS = 10.0
+DISARM_RETRY_INTERVAL_SECONDS = 1.0
 
 logger = logging.getLogger(__name__)
 
@@ -34,14 +35,15 @@ class DepartedMemberAlarms:
     """
 
     def __init__(self, gateway: Gateway, clock: Clock) -> None:
-        self._gateway, self._clock = gateway, clock
+        self._gateway = gateway
+        self._clock = clock
         self._own_ids: set[int] = set()
         """The IDs of the stack's members in all views so far."""
         self._handled_ids: set[int] = set()
 
     def disarm_after_departures(self, view: ClusterView, own_hosts: Collection[str]) -> None:
         """Disarm the alarms of the stack's members that an earlier view had, and this view does not have."""
-        self._own_ids |= {member.id for member in view.members if member.hosts & {*own_hosts}}
+        self._own_ids |= {member.id for member in view.members if member.hosts & set(own_hosts)}
         current_ids = {member.id for member in view.members}
         if current_ids <= self._own_ids:
             return

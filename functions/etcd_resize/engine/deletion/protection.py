@@ -153,7 +153,9 @@ def protect_instances(
 
     Until ``deadline``, a call that meets an outage is repeated, unless EC2 shows its instance as protected already.
     """
-    ec2, instances, protected = stack.services.instances, {member.instance for member in members}, set[str]()
+    ec2 = stack.services.instances
+    instances = {member.instance for member in members}
+    protected = set[str]()
 
     def protect_remaining_instances() -> None:
         outage = None
@@ -200,7 +202,8 @@ def lift_protections(
     The stored state does not record every protection, for example not the one after a refused deletion. EC2 is
     therefore asked about each instance that is not ``presumed_protected``.
     """
-    ec2, lifted = executor.stack.services.instances, []
+    ec2 = executor.stack.services.instances
+    lifted = []
     for instance in instances:
         is_protected = instance in presumed_protected or ec2.is_protected(instance)
         if is_protected is not False:
@@ -314,7 +317,8 @@ def _check_not_deleted_by_update(executor: StepExecutor) -> None:
     instances. The check applies only to the stack that owns the function. A stack that uses the function of another
     stack may remove its cluster.
     """
-    stack, request = executor.stack, executor.request
+    stack = executor.stack
+    request = executor.request
     if not _owns_provider_function(stack, request):
         return
     if not request.verdict.stack_status and _is_new_and_unused(stack):

@@ -56,7 +56,9 @@ class DnsPublisher:
     """Reconciles the DNS records of the members in ``State.dns_names``, on behalf of one event that holds the lock."""
 
     def __init__(self, stack: ManagedStack, request: Request) -> None:
-        self._stack, self._request, self._clock = stack, request, stack.services.clock
+        self._stack = stack
+        self._request = request
+        self._clock = stack.services.clock
         self._properties = request.properties if isinstance(request.properties, ClusterProperties) else None
         self._requested = self._properties.dns_names if self._properties else ()
         self._publication = Publication()
@@ -99,7 +101,8 @@ class DnsPublisher:
 
         Raises Refused if they are in a new domain or zone, and cannot be published. Nothing has changed by then.
         """
-        state, desired = self._stack.state, self._properties.members if self._properties else ()
+        state = self._stack.state
+        desired = self._properties.members if self._properties else ()
         desired_addresses = {member.identity.address for member in desired}
         depends_on_new_names = self._depends_on_new_names()
         # An earlier attempt of this event may have stored the new names already.
@@ -113,7 +116,7 @@ class DnsPublisher:
         updated = dns.with_requested_names(
             state, self._requested, desired_addresses, self._stack.settings.domain
         )
-        self._is_domain_established = state.lock.attempt == 1 and not {*updated.dns_names}.isdisjoint(
+        self._is_domain_established = state.lock.attempt == 1 and not set(updated.dns_names).isdisjoint(
             state.dns_names
         )
         if self._is_domain_established and state.settled:  # Route 53 is not needed until the voters change.
@@ -126,7 +129,8 @@ class DnsPublisher:
 
         A cluster that is restored, recovered or joined is worth more without names than not at all.
         """
-        stack, state = self._stack, self._stack.state
+        stack = self._stack
+        state = self._stack.state
         if not self._requested or state.recovery.unfinished or state.restarts_on_new_instances:
             return False
         if self._request.action == "Create":
@@ -137,10 +141,8 @@ class DnsPublisher:
     def _is_update_of_domain_or_zone(self) -> bool:
         """Return whether the last settings have changed the place of the names, and the stack is not rolling back."""
         stack = self._stack
-        before, after = (
-            dict(stack.stored_settings.previous_properties),
-            dict(stack.stored_settings.properties),
-        )
+        before = dict(stack.stored_settings.previous_properties)
+        after = dict(stack.stored_settings.properties)
         if not self._requested or all(
             parse_setting(before, name) == parse_setting(after, name) for name in ("Domain", "HostedZoneId")
         ):
@@ -224,7 +226,8 @@ class DnsPublisher:
         A member that a rollback has left behind has no such stack. Its records are deleted here, unless its instance
         still exists. That instance makes the deletion fail, and ``etcd-resize delete`` then removes both.
         """
-        state, tls = self._stack.state, self._stack.settings.tls_settings is not None
+        state = self._stack.state
+        tls = self._stack.settings.tls_settings is not None
         if not state.dns_names:
             return
         self._stack.lock.write_state(replace(state, dns_names_released=True))
@@ -259,7 +262,8 @@ class DnsPublisher:
         if not (members := self._stack.state.dns_names):
             return
         self._change_records(members, addresses, timeout=timeout, rewrite=rewrite, is_guess=is_guess)
-        store, prefix = self._stack.services.state_store, self._stack.prefix
+        store = self._stack.services.state_store
+        prefix = self._stack.prefix
         outcome = PublicationRecord(self._error.problem.text if self._error else "")
         try:
             if store.read_publication(prefix) != outcome:
@@ -405,7 +409,8 @@ class DnsPublisher:
 
         If the stack is new, this waits until Route 53 serves the new records.
         """
-        state, domain = self._stack.state, self._stack.settings.domain
+        state = self._stack.state
+        domain = self._stack.settings.domain
         names = [domain, *(f"{managed.name}.{domain}".lower() for managed in state.members)]
         if not state.dns_names:  # The members' stacks have written the records.
             return names

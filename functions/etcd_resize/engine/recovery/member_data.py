@@ -138,7 +138,8 @@ class MemberDataClient:
                 return patroni.find_patroni_clusters(gateway.read_sibling_keys(patroni.MARKER_KEY_NAMES))
             logger.warning("cannot search the current data for Patroni clusters: another cluster answers")
         elif may_upload and (member := self._find_member_with_newest_data(state, min_revision)):
-            status, upload = self._get_instance_status(member), self.upload_database(member)
+            status = self._get_instance_status(member)
+            upload = self.upload_database(member)
             # A running etcd may write to its file, which is then unfit for a snapshot.
             if status.stopped:
                 self._stopped_uploads[member, status.revision] = upload
@@ -170,7 +171,9 @@ class MemberDataClient:
         The result is empty if the instance refuses the command, stops responding, reboots, or takes too long. A failed
         call to AWS is raised, because staging also finds a damaged snapshot while etcd still serves.
         """
-        name, services, deadline = uuid4().hex, self.stack.services, self.deadline - SECONDS_AFTER_STAGING
+        name = uuid4().hex
+        services = self.stack.services
+        deadline = self.deadline - SECONDS_AFTER_STAGING
         token = build_cluster_token(self.stack.cluster, self.stack_id, self.stack.state.recovery.number + 1)
 
         def plan_wait(result: StagingResult | None, _: object) -> Plan:
@@ -184,10 +187,8 @@ class MemberDataClient:
             return StagingResult()
         try:
             source = f"{services.snapshots.presign_get(snapshot.uri)} {snapshot.sha256} {revision - snapshot.revision}"
-            initial_cluster, pem = (
-                f"{member.name}={member.identity.peer_url}",
-                self._build_command_credentials(member),
-            )
+            initial_cluster = f"{member.name}={member.identity.peer_url}"
+            pem = self._build_command_credentials(member)
             self._send_command_with_retries(
                 member, build_stage_command(name, initial_cluster, token, source, pem)
             )
@@ -238,7 +239,8 @@ class MemberDataClient:
         )
 
         def plan_wait(upload: UploadResult | None, _: object) -> Plan:
-            goal, member_name = "read the data of a member", member.identity.name
+            goal = "read the data of a member"
+            member_name = member.identity.name
             if upload is None:
                 return Plan(goal, (Wait("silent", f"{member_name} does not answer", HEALTH_TIMEOUT_SECONDS),))
             wait = Wait(

@@ -90,7 +90,8 @@ class RestoreSources:
         bucket has a record of every member that was ever added.
         """
         snapshot, lease_summary = self.validate_own_snapshot_and_revoke_leases(uri)
-        cluster, members = self.settings.cluster, [text.rpartition("@") for text in snapshot.members]
+        cluster = self.settings.cluster
+        members = [text.rpartition("@") for text in snapshot.members]
         # etcd 3.5.16, for example, stores a member that has joined without its name, so each possible name is tried.
         own_names = [f"{cluster}-{number}" for number in range(1, MAX_CLUSTER_SIZE + 1)]
         identities = (

@@ -63,7 +63,8 @@ class TokenInterceptor(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientI
 
     def __init__(self, shared: TokenInterceptor | None = None) -> None:
         """Create an interceptor that uses the token of ``shared`` for as long as it has none of its own."""
-        self.token, self._shared = "", shared
+        self.token = ""
+        self._shared = shared
 
     def intercept_unary_unary(self, continuation: Callable[..., Any], call: Any, request: Any) -> Any:
         """Add the token to a call that has a single response."""

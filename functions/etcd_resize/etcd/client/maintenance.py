@@ -84,7 +84,8 @@ class MaintenanceCalls(ClusterSession):
         return verify_stream(self._stream_snapshot_chunks(source))
 
     def _stream_snapshot_chunks(self, source: Member) -> Iterator[bytes]:
-        action, client = f"take a snapshot of {source.label}", self._get_member_client(source)
+        action = f"take a snapshot of {source.label}"
+        client = self._get_member_client(source)
         call = client.channel.unary_stream(
             "/etcdserverpb.Maintenance/Snapshot",
             etcdrpc.SnapshotRequest.SerializeToString,
@@ -93,11 +94,12 @@ class MaintenanceCalls(ClusterSession):
 
         def open_stream() -> tuple[Any, list[bytes]]:
             stream = call(etcdrpc.SnapshotRequest(), SNAPSHOT_TIMEOUT_SECONDS)
-            return stream, [*islice(stream, 1)]
+            return stream, list(islice(stream, 1))
 
         deadline = time.monotonic() + SNAPSHOT_TIMEOUT_SECONDS
         stream, chunks = self._call_and_log_in_if_refused(action, open_stream)
-        received_bytes, received_at = 0, time.monotonic()
+        received_bytes = 0
+        received_at = time.monotonic()
         try:
             while chunks:
                 if not all(chunks):
@@ -106,7 +108,7 @@ class MaintenanceCalls(ClusterSession):
                 received_bytes, received_at = received_bytes + sum(map(len, chunks)), time.monotonic()
                 yield from chunks
                 chunks = call_and_translate_errors(
-                    action, lambda: [*islice(stream, _CHUNKS_PER_READ)], self._user
+                    action, lambda: list(islice(stream, _CHUNKS_PER_READ)), self._user
                 )
         except Retryable as error:
             # etcd also knows the deadline. If it ends the stream first, the error can have another code.
@@ -149,7 +151,8 @@ class MaintenanceCalls(ClusterSession):
 
         The call does not affect the other members.
         """
-        request, client = etcdrpc.DefragmentRequest(), self._get_member_client(member)
+        request = etcdrpc.DefragmentRequest()
+        client = self._get_member_client(member)
         self._call_and_log_in_if_refused(
             f"defragment {member.label}",
             lambda: client.maintenancestub.Defragment(request, DEFRAGMENT_TIMEOUT_SECONDS),
@@ -163,7 +166,8 @@ class MaintenanceCalls(ClusterSession):
         kind = _ALARM_TYPES[alarm]
 
         def disarm_all(voter: Connection) -> None:
-            call, request = voter.client.maintenancestub.Alarm, etcdrpc.AlarmRequest
+            call = voter.client.maintenancestub.Alarm
+            request = etcdrpc.AlarmRequest
             for active_alarm in call(request(action=request.GET, alarm=kind), CHANGE_TIMEOUT_SECONDS).alarms:
                 deactivation = request(action=request.DEACTIVATE, memberID=active_alarm.memberID, alarm=kind)
                 call(deactivation, CHANGE_TIMEOUT_SECONDS)

@@ -78,7 +78,8 @@ class MembershipCalls(ClusterSession):
 
     def _read_raft_status(self, member: Member) -> Any:
         """Return the status response of ``member``. Raise Retryable if it is missing, or from another member."""
-        action, url = f"read the status of {member.label}", self._get_member_url(member)
+        action = f"read the status of {member.label}"
+        url = self._get_member_url(member)
         status = self._call_and_log_in_if_refused(action, self._get_connection(url).read_status)
         if status.header.member_id != member.id:
             raise Retryable(f"cannot {action}: another member answers at {url}")

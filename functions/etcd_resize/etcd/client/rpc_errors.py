@@ -119,7 +119,8 @@ _TLS_ERROR_EXPLANATIONS = (
 
 def describe_rpc_error(error: Any) -> str:
     """Return a short description of a gRPC error for the user, such as "cannot be reached"."""
-    code, details = error.code().name.lower().replace("_", " "), error.details() or ""
+    code = error.code().name.lower().replace("_", " ")
+    details = error.details() or ""
     # etcd also knows the deadline, and its gRPC server can reset the stream before the client's own timer fires.
     is_reset_by_server = error.code() is grpc.StatusCode.CANCELLED and "RST_STREAM" in details
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED or is_reset_by_server:

@@ -74,7 +74,9 @@ class ClusterSession:
         authentication.
         """
         self._seed_endpoints = tuple(endpoints)
-        self._credentials, self._user, self._interceptor = credentials, user, TokenInterceptor()
+        self._credentials = credentials
+        self._user = user
+        self._interceptor = TokenInterceptor()
         self.own_addresses: Collection[str] | None = None
         """The addresses of the stack's members, whose DNS names are neither probed nor listed in a view."""
         self._discovered_endpoints: tuple[str, ...] = ()
@@ -250,7 +252,8 @@ class ClusterSession:
             if is_learner:
                 self._connections.pop(url).close()
             return describe_rpc_error(status_error)
-        problem, read_seconds = "", 0.0
+        problem = ""
+        read_seconds = 0.0
         if not status.isLearner:
             start_time = time.perf_counter()
             problem = connection.try_linearizable_read()

@@ -10,7 +10,8 @@ import urllib.request
 
 from cloudinit import stages, util
 
-frequency, handler_version = "always", 2
+frequency = "always"
+handler_version = 2
 wanted = {}
 
 
@@ -39,17 +40,20 @@ def handle_part(cloud, kind, name, text, frequency):
     kept = cloud.paths.get_ipath() + "/etcd-resize"
     if kind != "__end__" or (frequency == "always" and not os.path.exists(kept)):
         return
-    url, sha256 = wanted["url"], wanted["sha256"]
+    url = wanted["url"]
+    sha256 = wanted["sha256"]
     source = cloud.datasource
     short = source.userdata_raw
     try:
         data = fetch("file:" + kept, sha256) if os.path.exists(kept) else download(url, sha256)
         util.write_file(kept, data, 0o600)
-        source.userdata_raw, source.userdata = data, None
+        source.userdata_raw = data
+        source.userdata = None
         init = stages.Init()
         init.read_cfg()
         init.datasource = source
         init._consume_userdata(frequency)
     except Exception as problem:
         logging.error("etcd-resize: cannot use the UserData from %s: %s", url.partition("?")[0], problem)
-    source.userdata_raw, source.userdata = short, None
+    source.userdata_raw = short
+    source.userdata = None

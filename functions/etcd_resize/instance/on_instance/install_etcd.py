@@ -17,7 +17,9 @@ import time
 import urllib.request
 
 PROGRAMS = "etcd", "etcdctl", "etcdutl"
-FOLDER, CALLED, TOOL = "/usr/lib/etcd-resize", "/usr/local/bin", "/etc/etcd-resize/tool.sh"
+FOLDER = "/usr/lib/etcd-resize"
+CALLED = "/usr/local/bin"
+TOOL = "/etc/etcd-resize/tool.sh"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 

@@ -41,7 +41,9 @@ def serialize_report(report: HealthCheck) -> dict[str, Any]:
 
 def build_document(report: HealthCheck) -> HealthReport:
     """Convert the result of a check into the report from which the cluster is assessed."""
-    observed, view, warnings = report.observed, report.view, _collect_all_warnings(report)
+    observed = report.observed
+    view = report.view
+    warnings = _collect_all_warnings(report)
     state = observed.state
     return HealthReport(
         text=tuple(format_report_lines(report)),
@@ -133,7 +135,7 @@ def _collect_all_warnings(report: HealthCheck) -> list[Problem]:
     automatic = (
         warning for status in _get_enabled_automations(report).values() for warning in status.warnings
     )
-    return [*dict.fromkeys((*report.warnings, *automatic))]
+    return list(dict.fromkeys((*report.warnings, *automatic)))
 
 
 def _describe_pending_automatic_actions(report: HealthCheck) -> Iterator[Problem]:
@@ -154,7 +156,8 @@ def format_report_lines(report: HealthCheck) -> list[str]:
     The first lines imitate ``etcdctl cluster-health`` and ``etcdctl member list`` of etcd 2. The problems and
     warnings follow.
     """
-    view, newer = report.view, report.observed.newer_etcd
+    view = report.view
+    newer = report.observed.newer_etcd
     member_list_lines = response.format_member_list(view).splitlines() if view else []
     automation_lines = [
         f"{name}: {status.step_text}"

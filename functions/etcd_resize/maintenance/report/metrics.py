@@ -72,7 +72,8 @@ def select_metrics_needed_by_alarms(metrics: Iterable[Metric]) -> list[Metric]:
 
 def _is_needed_by_alarm(metric: Metric) -> bool:
     """Return whether the metric is beyond its alarm's threshold, or must be sent with every report."""
-    name, value = metric.name, metric.value
+    name = metric.name
+    value = metric.value
     return (
         name in ALWAYS_SENT_METRICS
         or value > UPPER_ALARM_THRESHOLDS.get(name, value)
@@ -81,7 +82,9 @@ def _is_needed_by_alarm(metric: Metric) -> bool:
 
 
 def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
-    members, observed, view = report.members, report.observed, report.view
+    members = report.members
+    observed = report.observed
+    view = report.view
     has_leader = bool(view and view.has_quorum and view.leader)
     yield Metric("HasLeader", "Count", float(has_leader))
     yield Metric("MembersHealthy", "Count", sum(member.healthy for member in members))
@@ -141,7 +144,8 @@ def _has_dns_failed(report: HealthCheck) -> bool | None:
 
     A stack whose names the check can never judge, such as one that has only ever offered addresses, gets False.
     """
-    observed, serves_new_clients = report.observed, report.names.serves_new_clients
+    observed = report.observed
+    serves_new_clients = report.names.serves_new_clients
     if observed.dns_problem or serves_new_clients is False:
         return True
     is_applicable = observed.names.is_applicable if observed.names else bool(observed.state.dns_names)

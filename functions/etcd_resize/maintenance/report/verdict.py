@@ -43,7 +43,8 @@ from etcd_resize.planning.replacement.refresh import is_newer_image
 
 def build_report(observed: Observations) -> HealthCheck:
     """Build the health report from the observations of a cluster."""
-    view, state = observed.view, observed.state
+    view = observed.view
+    state = observed.state
     size = observed.size or len(state.reconciled_member_lists[0])
     members = {member: _build_member_entry(member, observed, view) for member in view.members} if view else {}
     own = [(member, managed) for member in members if (managed := find_managed_member(state, member))]
@@ -56,7 +57,7 @@ def build_report(observed: Observations) -> HealthCheck:
         for desired in recorded_members
         if view and view.has_quorum and not view.find_member_by_url(desired.identity.peer_url)
     )
-    problems = [*filter(None, [find_expired_ca_problem(observed.ca_expiry, observed.now)])]
+    problems = list(filter(None, [find_expired_ca_problem(observed.ca_expiry, observed.now)]))
     problems += [*_find_majority_data_loss(observed), *_find_cluster_problems(observed, members)]
     for leftover in unexpected:
         text = f"{leftover.label} is in the cluster, and no stack knows it"
@@ -115,7 +116,8 @@ def _build_member_entry(member: Member, observed: Observations, view: ClusterVie
     reported_quotas = (observed.metrics[host].quota for host in member.hosts if host in observed.metrics)
     quota = managed.quota if managed else None if member.is_learner else next(reported_quotas, None)
     image = managed.image if managed else ""
-    created, newest = observed.image_creation_times.get(image), observed.newest_image
+    created = observed.image_creation_times.get(image)
+    newest = observed.newest_image
     return replace(
         build_reported_member(member, view),
         healthy=health.serving and not problem,

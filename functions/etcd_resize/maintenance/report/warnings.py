@@ -112,7 +112,8 @@ def _find_certificate_warnings(
     members: Mapping[Member, ReportedMember], observed: Observations
 ) -> Iterable[Problem]:
     """Yield the warnings about the CA, and about the certificates that expire before it, so that a renewal helps."""
-    expiry, now = observed.ca_expiry, observed.now
+    expiry = observed.ca_expiry
+    now = observed.now
     if warning := find_expiring_ca_warning(expiry, observed.authorities, now, is_joined=observed.is_joined):
         yield warning
     limit = min(clients.CERTIFICATE_WARNING_DAYS, (expiry.signer - now) / DAY_SECONDS)
@@ -195,7 +196,8 @@ def compute_offsite_copy_age_ratio(observed: Observations) -> float | None:
 
 def _find_snapshot_warnings(observed: Observations) -> Iterable[Problem]:
     """Yield warnings if the newest snapshot is too old, or if its offsite copy has failed or is too old."""
-    copy_status, hours = observed.copy_status, (observed.max_snapshot_age or 0) / 3600
+    copy_status = observed.copy_status
+    hours = (observed.max_snapshot_age or 0) / 3600
     if (compute_snapshot_age_ratio(observed) or 0) > 1:
         summary = "there is no snapshot" if observed.snapshot_at is None else "the newest snapshot is too old"
         yield Problem(
@@ -211,7 +213,8 @@ def _find_snapshot_warnings(observed: Observations) -> Iterable[Problem]:
 
 def find_snapshot_check_problem(observed: Observations) -> str:
     """Return a message if the daily check of a snapshot has failed or is overdue, or an empty string."""
-    last_check, max_age = observed.last_check, observed.max_check_age
+    last_check = observed.last_check
+    max_age = observed.max_check_age
     if max_age is None or Topic.SNAPSHOT_CHECK in observed.unknown:
         return ""
     if last_check and last_check.problem:

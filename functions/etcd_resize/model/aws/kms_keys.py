@@ -7,7 +7,8 @@ from dataclasses import replace
 
 from etcd_resize.errors import Problem
 
-SNAPSHOT_KEY_PARAMETER, COPY_KEY_PARAMETER = "SnapshotKeyArn", "SnapshotCopyKeyArn"
+SNAPSHOT_KEY_PARAMETER = "SnapshotKeyArn"
+COPY_KEY_PARAMETER = "SnapshotCopyKeyArn"
 KEY_PARAMETERS = (SNAPSHOT_KEY_PARAMETER, COPY_KEY_PARAMETER)
 KEY_ARN_PATTERN = r"arn:[a-z0-9-]+:kms:[a-z0-9-]+:[0-9]{12}:key/[a-z0-9-]+"
 UNUSABLE_KEY_HELP = "docs/incidents/failed-snapshot.md#kms-key-is-unusable"

@@ -15,7 +15,9 @@ _TIME = rb"(?:\x17\x0d([0-9]{12})|\x18\x0f([0-9]{14}))Z"
 _VALIDITY_PATTERN = re.compile(rb"\x30[\x1e\x20\x22]" + _TIME + _TIME)
 """Matches the DER encoding of a certificate's validity, which is a sequence of two times. The years from 1950 to 2049
 have only two digits (RFC 5280, section 4.1.2.5)."""
-_SEQUENCE_TAG, _EXTENSIONS_TAG, _DNS_NAME_TAG = 0x30, 0xA3, 0x82
+_SEQUENCE_TAG = 0x30
+_EXTENSIONS_TAG = 0xA3
+_DNS_NAME_TAG = 0x82
 _ALTERNATIVE_NAMES_OID = bytes.fromhex("551d11")
 
 
@@ -43,7 +45,8 @@ def parse_authority_expiry(pem: str, ca_bundle: str) -> AuthorityExpiry | None:
             authorities.setdefault(subject, (issuer, expiry))  # Among CAs of one name, the first one signs.
     except ValueError:
         return None
-    expiries, chain = [expiry for _, expiry in authorities.values()], []
+    expiries = [expiry for _, expiry in authorities.values()]
+    chain = []
     while name in authorities:
         name, expiry = authorities.pop(name)
         chain.append(expiry)

@@ -22,7 +22,7 @@ def extract_blocks(text: str, label: str = CERTIFICATE_LABEL) -> list[str]:
     for body in re.findall(rf"-----BEGIN {boundary}([A-Za-z0-9+/=\s]+)-----END {boundary}", text):
         lines = re.findall(".{1,64}", "".join(body.split()))
         blocks.append("\n".join((f"-----BEGIN {label}-----", *lines, f"-----END {label}-----\n")))
-    return [*dict.fromkeys(blocks)]
+    return list(dict.fromkeys(blocks))
 
 
 def normalize_blocks(text: str, label: str = CERTIFICATE_LABEL) -> str:

@@ -41,7 +41,7 @@ class Operation(Generic[ResponseT]):
     def accepts_arguments(cls, keys: Iterable[str]) -> bool:
         """Return whether each of these JSON keys is an argument of the operation."""
         record_type: Any = cls
-        return {*keys} <= {*map_fields_to_json_keys(record_type).values()}
+        return set(keys) <= set(map_fields_to_json_keys(record_type).values())
 
     @classmethod
     def deserialize_response(cls, data: object) -> ResponseT:

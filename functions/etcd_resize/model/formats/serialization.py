@@ -171,7 +171,8 @@ def _build_field_decoders(record_type: Any) -> list[tuple[str, str, _Decoder, bo
 
     The result is cached, because evaluating the annotations takes longer than reading the JSON.
     """
-    annotations, keys = get_type_hints(record_type), map_fields_to_json_keys(record_type)
+    annotations = get_type_hints(record_type)
+    keys = map_fields_to_json_keys(record_type)
     return [
         (
             field.name,
@@ -199,7 +200,8 @@ def _decode_typed_dict(record_type: Any, data: Any) -> dict[str, Any]:
 
 def _build_decoder(annotation: Any) -> _Decoder:  # noqa: PLR0911 - Each kind of type has one return.
     """Build a function that validates a JSON value and converts it to the type in ``annotation``."""
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if isinstance(annotation, type) and issubclass(annotation, TextValue):
         return lambda value: annotation.parse(_check_type((str,), value))
     if is_dataclass(annotation) or is_typeddict(annotation):

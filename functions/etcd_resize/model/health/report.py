@@ -24,7 +24,9 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.probes.load import ClientLoad, CpuSample, LiveData
 from etcd_resize.model.probes.peer_links import PeerLinks
 
-HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
+HEALTHY = "healthy"
+DEGRADED = "degraded"
+UNAVAILABLE = "unavailable"
 
 
 @dataclass(frozen=True)

@@ -80,7 +80,8 @@ def list_outsiders(
     probes: Mapping[str, Probe | str], reference: Probe | None, members: Collection[Member]
 ) -> tuple[Outsider, ...]:
     """Return the endpoints that have responded, but not as one of these members of the cluster of ``reference``."""
-    masked, member_ids = mask_other_clusters(probes, reference), {member.id for member in members}
+    masked = mask_other_clusters(probes, reference)
+    member_ids = {member.id for member in members}
     return tuple(
         Outsider(url, probe.cluster_id, probe.health.revision, has_split=masked[url] is not probe)
         for url, probe in probes.items()

@@ -81,11 +81,13 @@ def group_writes(
     writes: Iterable[GuardedWrite], max_count: int, max_bytes: int
 ) -> Iterator[list[GuardedWrite]]:
     """Split writes into consecutive groups within both limits. A write above ``max_bytes`` gets its own group."""
-    group, size = list[GuardedWrite](), 0
+    group = list[GuardedWrite]()
+    size = 0
     for write in writes:
         if group and (len(group) == max_count or size + write.size > max_bytes):
             yield group
-            group, size = [], 0
+            group = []
+            size = 0
         group.append(write)
         size += write.size
     if group:

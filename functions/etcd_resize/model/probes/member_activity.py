@@ -30,7 +30,8 @@ class MemberActivity:
 
 def parse_member_activity(page: str) -> MemberActivity | None:
     """Parse a page in Prometheus's text format. Return None if it lacks the member's ID or its request counters."""
-    member_id, started = find_member_id(page), _find_client_calls(page, "grpc_server_started_total")
+    member_id = find_member_id(page)
+    started = _find_client_calls(page, "grpc_server_started_total")
     if not (member_id and started):
         return None
     requests = Counter[str]()

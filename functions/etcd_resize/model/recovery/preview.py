@@ -10,7 +10,9 @@ from dataclasses import dataclass
 from etcd_resize.model.formats.serialization import json_keys
 from etcd_resize.model.recovery.consent import RecoveryTerms
 
-LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE = "auto", "keep", "revoke"
+LEASES_AUTO = "auto"
+LEASES_KEEP = "keep"
+LEASES_REVOKE = "revoke"
 LEASE_POLICIES = LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE
 """The policies for the leases in restored data. ``auto`` revokes the leases whose TTL is at most
 ``MAX_LOCK_TTL_SECONDS``, and all of Patroni's. ``keep`` leaves the data unchanged."""

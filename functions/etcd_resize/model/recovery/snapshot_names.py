@@ -17,8 +17,10 @@ from typing import NamedTuple
 
 from etcd_resize.model.formats.s3_uris import get_file_name
 
-_FINAL_PREFIX, _TIME_FORMAT = "last-", "%Y%m%dT%H%M%SZ"
-_SPLIT_PREFIX, _PARTIAL_PREFIX = f"{_FINAL_PREFIX}split-", f"{_FINAL_PREFIX}partial-"
+_FINAL_PREFIX = "last-"
+_TIME_FORMAT = "%Y%m%dT%H%M%SZ"
+_SPLIT_PREFIX = f"{_FINAL_PREFIX}split-"
+_PARTIAL_PREFIX = f"{_FINAL_PREFIX}partial-"
 _TIMESTAMP_PATTERN = re.compile(rf"({_FINAL_PREFIX})?([0-9]{{8}}T[0-9]{{6}}Z)-")
 _SNAPSHOT_NAME_PATTERN = re.compile(rf"{_TIMESTAMP_PATTERN.pattern}r([0-9]+)-")
 
@@ -138,7 +140,7 @@ def choose_newest(uris: Sequence[str]) -> str:
 
     That is the last one, unless it is partial. Its member may have been behind, so the revisions then decide.
     """
-    partial = [*takewhile(is_partial, reversed(uris))]
+    partial = list(takewhile(is_partial, reversed(uris)))
     complete = uris[: len(uris) - len(partial)][-1:]
     later = [uri for uri in partial if not complete or extract_time(uri) > extract_time(complete[0])]
     # A snapshot that a user has saved from a healthy member has no revision in its name.

@@ -69,7 +69,8 @@ def _iter_name_violations(
     for domain in constraints.excluded_domains:
         if inside := [name for name in dns_names if _is_in_domain(name, domain)]:
             yield f"the name constraints exclude DNS:{domain}, which covers {', '.join(inside)}"
-    subject, prefixes = f"CN={common_name}", constraints.permitted_subjects
+    subject = f"CN={common_name}"
+    prefixes = constraints.permitted_subjects
     if prefixes and not any(prefix.lower() in {"", subject.lower()} for prefix in prefixes):
         yield f"the name constraints permit only subjects under {' or '.join(prefixes)}, and not {subject}"
     if constraints.networks:
@@ -82,5 +83,6 @@ def _iter_name_violations(
 
 def _is_in_domain(name: str, domain: str) -> bool:
     """Return whether a constraint covers a DNS name. With a leading dot, it covers only the subdomains."""
-    name, domain = name.lower(), domain.lower()
+    name = name.lower()
+    domain = domain.lower()
     return domain in {"", name} or name.endswith(f".{domain.removeprefix('.')}")

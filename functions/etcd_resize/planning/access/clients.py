@@ -203,8 +203,8 @@ def record_restarted_member(
 
     A member of another stack is listed as lacking the revocation list only after the first delivery has ended.
     """
-    uninformed = {*before_restart.members_missing_crl}
-    may_lack_list = member.hosts & uninformed if member.hosts & {*own_addresses} else uninformed
+    uninformed = set(before_restart.members_missing_crl)
+    may_lack_list = member.hosts & uninformed if member.hosts & set(own_addresses) else uninformed
     if may_lack_list or not clients.revoked_serials.keys() <= before_restart.revoked_serials.keys():
         return clients
     return replace(clients, restarted_members=(*clients.restarted_members, format_hex_id(member.id)))
@@ -319,7 +319,7 @@ def find_certificate_warnings(
 
 def _predates_ca_change(issued: IssuedCertificate, authorities: Sequence[int]) -> bool:
     """Return whether a client certificate was issued before the last change of the cluster's trusted CAs."""
-    return issued.authorities[0] != authorities[0] or not {*authorities} <= {*issued.authorities}
+    return issued.authorities[0] != authorities[0] or not set(authorities) <= set(issued.authorities)
 
 
 def _build_client_warning(
@@ -364,7 +364,7 @@ def find_crl_delivery_problems(
             and not member.launch_settings["Release"]
         ]:
             remedy += f", and replace {', '.join(unversioned)}, which may be too old to receive the list"
-        foreign_addresses = {*clients.members_missing_crl} - {member.identity.address for member in managed}
+        foreign_addresses = set(clients.members_missing_crl) - {member.identity.address for member in managed}
         if foreign := sorted(members[address] for address in foreign_addresses & members.keys()):
             remedy += (
                 f". This stack has not launched {', '.join(foreign)}, which cannot receive the list unless another"

@@ -189,7 +189,8 @@ def _validate_prefix_and_find_other_readers(prefix: str, existing: Collection[Us
     Raise Refused if the prefix is invalid, or if it contains a whole key range of another user.
     """
     _check_prefix_syntax(prefix)
-    prefix_start, prefix_end = prefix.encode(), _compute_prefix_end(prefix.encode())
+    prefix_start = prefix.encode()
+    prefix_end = _compute_prefix_end(prefix.encode())
     functions_account = UserAccount(
         "the functions", (), ((RESERVED_PREFIX.encode(), _compute_prefix_end(RESERVED_PREFIX.encode())),)
     )
@@ -221,7 +222,8 @@ def find_root_only_key_ranges(existing: Collection[UserAccount]) -> list[tuple[s
         (RESERVED_PREFIX.encode(), _compute_prefix_end(RESERVED_PREFIX.encode())),
         *(key_range for account in existing for key_range in account.ranges),
     ]
-    ranges, gap_start = [], b"\0"
+    ranges = []
+    gap_start = b"\0"
     for start, end in sorted([*owned, (END_OF_KEYSPACE, END_OF_KEYSPACE)]):
         if gap_start < start:
             ranges.append((encode_key(gap_start), encode_key(start)))
@@ -259,7 +261,7 @@ def plan_remove_user(
         raise Refused(f"there is no user {name}", "run etcd-resize user list")
     roles_of_others = {role for account in existing if account.name != name for role in account.roles}
     calls: list[AuthCall] = [("UserDelete", {"name": name})]
-    return [*calls, ("RoleDelete", {"role": name})] if name in {*roles} - roles_of_others else calls
+    return [*calls, ("RoleDelete", {"role": name})] if name in set(roles) - roles_of_others else calls
 
 
 def plan_ensure_root_user(name: str, password: str, existing: Collection[UserAccount]) -> list[AuthCall]:
@@ -298,7 +300,8 @@ def get_key_prefix(key: bytes) -> bytes:
 
 def compute_usage_by_prefix(revisions: Iterable[tuple[bytes, int, bool]]) -> dict[str, PrefixUsage]:
     """Compute the space usage of each key prefix. ``revisions`` comes from ``snapshot_file.iter_revision_sizes``."""
-    usages, live_keys = dict[bytes, PrefixUsage](), set[bytes]()
+    usages = dict[bytes, PrefixUsage]()
+    live_keys = set[bytes]()
     for key, size, is_deletion in revisions:
         if not key:  # A restore bumps the revision with an entry that has no key.
             continue
@@ -335,14 +338,16 @@ def select_snapshots_to_measure_growth(uris: Iterable[str]) -> list[tuple[dateti
     ``uris`` must be sorted oldest first. The snapshots after a final snapshot belong to a different cluster, and
     are not compared with those before it.
     """
-    snapshots, previous_was_final = list[tuple[datetime, str]](), False
+    snapshots = list[tuple[datetime, str]]()
+    previous_was_final = False
     for uri in uris:
         if name := snapshot_names.parse_name(uri):
             if previous_was_final:
                 snapshots = []
             snapshots.append((name.time, uri))
             previous_was_final = name.is_final
-    earlier, newest = snapshots[:-1], snapshots[-1:]
+    earlier = snapshots[:-1]
+    newest = snapshots[-1:]
     old_enough = [(time, uri) for time, uri in earlier if newest[0][0] - time >= GROWTH_PERIOD]
     return [*newest, *(old_enough[-1:] or earlier[:1])]
 

@@ -64,7 +64,8 @@ def plan_next_removal(
     ``confirmed_ids`` are the old members that the command has just examined. The plan is empty as soon as one of them
     has left, so a repeated request removes no second member.
     """
-    goal, old_members = "remove an old member", list_old_members(view, state)
+    goal = "remove an old member"
+    old_members = list_old_members(view, state)
     if blocker := find_removal_blocker(view, state):
         return Plan(goal, (blocker,))
     if unexpected := [member for member in old_members if member.id not in confirmed_ids]:

@@ -225,7 +225,8 @@ def _assess_member(
     name, address = (
         (stored.name, stored.address) if stored else (reported.name or reported.endpoint, reported.address)
     )
-    is_own, is_abandoned = bool(stored) or not report.managed, not reported.id and name in report.abandoned
+    is_own = bool(stored) or not report.managed
+    is_abandoned = not reported.id and name in report.abandoned
     role = Role.LEARNER if reported.learner else Role.VOTER
     if is_abandoned or (report.members and not reported.id):
         role = Role.ABSENT

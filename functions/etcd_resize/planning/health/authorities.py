@@ -41,7 +41,8 @@ def find_expiring_ca_warning(
         subject = (
             f"an issuer of {subject}" if expires == expiry.chain else "the previous certificate authority"
         )
-    deploy, command = "etcd-resize deploy TlsAuthorities=", ""
+    deploy = "etcd-resize deploy TlsAuthorities="
+    command = ""
     if is_joined:
         step = "take the cluster over with etcd-resize adopt, and then change the authority"
     elif others and others[0] < signer:
@@ -49,6 +50,7 @@ def find_expiring_ca_warning(
     elif others:
         step = f"update all clients, and run {deploy}{others[0]},{signer}"
     else:
-        step, command = "no certificate outlives it, so change it", f"{deploy}{signer},{signer + 1}"
+        step = "no certificate outlives it, so change it"
+        command = f"{deploy}{signer},{signer + 1}"
     text = f"{subject} {'expires' if expires > now else 'expired'} on {format_date(expires)}"
     return Problem("ca-expiring", text, f"{step} (see {CA_CHANGE_HELP})", command)

@@ -176,7 +176,8 @@ def _find_lack_of_room_for_database(learner: MemberEvidence, leader: MemberEvide
 
     etcd deletes what it has received after each failed transfer, so such a disk is full only for moments.
     """
-    status, size = learner.status, leader.health.db_size if leader.health else 0
+    status = learner.status
+    size = leader.health.db_size if leader.health else 0
     if learner.is_responding or status.disk_free_bytes is None:
         return None
     # Free space alone proves nothing, because it shrinks while the database arrives.
@@ -204,7 +205,8 @@ def _find_network_problem(learner: MemberEvidence, leader: MemberEvidence, leade
 
     An etcd that has just started, or that is still loading its data, has no connections for reasons of its own.
     """
-    status, metrics = learner.status, learner.metrics
+    status = learner.status
+    metrics = learner.metrics
     if not status.joined or (status.etcd_uptime_seconds or 0) < MAX_CONNECT_SECONDS:
         return None
     if leader.address in status.lossy_peers or learner.address in leader.status.lossy_peers:
@@ -219,7 +221,7 @@ def _find_network_problem(learner: MemberEvidence, leader: MemberEvidence, leade
         leader.status.stalled_peers or ()
     )
     if is_stalled or (
-        metrics and leader_id and leader_id not in {*metrics.connected_peers} - {*metrics.silent_peers}
+        metrics and leader_id and leader_id not in set(metrics.connected_peers) - set(metrics.silent_peers)
     ):
         return Problem("partition", "the network between it and the leader is broken", NETWORK_REMEDY)
     return None
@@ -315,7 +317,8 @@ def _find_resource_problem(member: MemberEvidence) -> Problem | None:
 
     etcd's own error is also quoted, because it may show a second cause.
     """
-    cause, error = _find_disk_problem(member) or _find_exhausted_resource(member), _quote_fatal_error(member)
+    cause = _find_disk_problem(member) or _find_exhausted_resource(member)
+    error = _quote_fatal_error(member)
     return (
         replace(cause, text=f"{cause.text}, and etcd has exited with {error}") if cause and error else cause
     )

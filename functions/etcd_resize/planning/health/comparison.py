@@ -101,7 +101,8 @@ class ComparisonInput:
 
     def get_revision(self, managed: ManagedMember) -> int:
         """Return the revision of a member's data according to its etcd or its agent, or 0 if it is unknown."""
-        answer, listed = self.outsiders.get(managed.identity.address), self.find_listed_member(managed)
+        answer = self.outsiders.get(managed.identity.address)
+        listed = self.find_listed_member(managed)
         status = self.get_status(managed)
         answered = answer.revision if answer else listed.health.revision if listed else 0
         return answered or status.revision or status.database_revision or 0
@@ -128,7 +129,7 @@ def compare_members(observed: ComparisonInput) -> Comparison:
         return Comparison()
     members = sorted(find_current_members(state), key=lambda managed: managed.name)
     candidates = [managed for managed in members if managed.instance not in observed.terminated_instances]
-    divergences = [*filter(None, (_find_divergence(observed, managed) for managed in candidates))]
+    divergences = list(filter(None, (_find_divergence(observed, managed) for managed in candidates)))
     divergences += _find_stranded_members(observed, candidates, divergences)
     return Comparison(
         tuple(divergences),
@@ -139,7 +140,8 @@ def compare_members(observed: ComparisonInput) -> Comparison:
 
 def _find_divergence(observed: ComparisonInput, managed: ManagedMember) -> Divergence | None:
     """Return the evidence that a member may have writes which the cluster lacks, or None if there is none."""
-    listed, status = observed.find_listed_member(managed), observed.get_status(managed)
+    listed = observed.find_listed_member(managed)
+    status = observed.get_status(managed)
     earlier = next((entry for entry in observed.earlier if entry.instance == managed.instance), None)
     answer = observed.outsiders.get(managed.identity.address)
     if answer and answer.has_split:
@@ -157,7 +159,8 @@ def _find_divergence(observed: ComparisonInput, managed: ManagedMember) -> Diver
 
 def _find_newer_data(observed: ComparisonInput, managed: ManagedMember) -> Divergence | None:
     """Return the evidence that a member which does not serve has newer data than the cluster, or None."""
-    status, is_listed = observed.get_status(managed), bool(observed.find_listed_member(managed))
+    status = observed.get_status(managed)
+    is_listed = bool(observed.find_listed_member(managed))
     # A recovery has decided about the data that it has stopped, and older agents cannot save their data.
     if status.stopped or not observed.own_view or (status.is_known and not status.upload):
         return None
@@ -202,7 +205,8 @@ def _find_stranded_members(
 
     The user then has to choose one side's data, so that of these members must be saved, too.
     """
-    state, view = observed.state, observed.own_view
+    state = observed.state
+    view = observed.own_view
     split_count = sum(divergence.kind == "split" for divergence in divergences)
     size = len(view.voters) if view else len(state.members) + len(state.external_endpoints)
     if not split_count or (view and view.has_quorum) or size - split_count >= compute_quorum_size(size):
@@ -281,7 +285,8 @@ def _find_changed_registrations(
 
 def _find_lost_revisions(observed: ComparisonInput) -> Iterator[Problem]:
     """Yield a warning if the cluster is behind its own newest snapshot, as it is after its volumes were rolled back."""
-    view, recovery = observed.own_view, observed.state.recovery
+    view = observed.own_view
+    recovery = observed.state.recovery
     snapshot = snapshot_names.parse_name(observed.newest_snapshot)
     if not (view and view.leader and snapshot) or snapshot.is_final:
         return

@@ -85,10 +85,12 @@ def select_names_to_check(
     if {member.domain for member in state.dns_names} != {domain}:
         return None
     hosts = [parse_host(url) for url in deployed.outputs.get("ClientEndpoints", derived_endpoints).split(",")]
-    if {*hosts} <= state.addresses:
+    if set(hosts) <= state.addresses:
         member_names = sorted(f"{managed.name}.{domain}".lower() for managed in state.members)
         # A single member is offered under the cluster's name.
-        return NameEvidence(domain, (*member_names,) if len(hosts) > 1 else (domain,), offers_addresses=True)
+        return NameEvidence(
+            domain, tuple(member_names) if len(hosts) > 1 else (domain,), offers_addresses=True
+        )
     if any(map(is_ip_address, hosts)):
         return NameEvidence(domain)
     # After a failed rollback, the output can have the names of another domain, or of members that have left.
@@ -138,10 +140,11 @@ def update_listed_names(
     Route 53 does not tell how old a record is. A name that the history lacks may therefore have been created a moment
     ago, unless it is known to be ``served``.
     """
-    known, listed = history.listed if history.zone == zone else {}, {}
+    known = history.listed if history.zone == zone else {}
+    listed = {}
     for name, current in addresses.items():
         entry = known.get(name) or ListedName(current, now if name in served else now + SETTLING_SECONDS)
-        if withdrawn := {*entry.addresses} - {*current}:
+        if withdrawn := set(entry.addresses) - set(current):
             former = tuple(sorted({*withdrawn, *entry.list_stale_addresses(now)}))
             entry = replace(entry, former_addresses=former, former_addresses_expire_at=now + SETTLING_SECONDS)
         listed[name] = replace(entry, addresses=current)
@@ -194,7 +197,7 @@ def judge_names(
         )
         return NameVerdict(None, misnamed, (notice,) if misnamed else ())
     addresses = {name: _find_addresses(evidence, name, members, now) for name in evidence.names}
-    warnings = [*_describe_missing_names(evidence)]
+    warnings = list(_describe_missing_names(evidence))
     for name, current in addresses.items():
         # Other stacks add their members to the cluster's name.
         if current and (has_member_list or name not in evidence.foreign_names):
@@ -213,7 +216,7 @@ def judge_names(
     }
     serves_new_clients = True if True in outcomes else None if None in outcomes else False
     problems = (_describe_lockout(evidence),) if serves_new_clients is False else ()
-    return NameVerdict(serves_new_clients, misnamed, (*warnings,), problems)
+    return NameVerdict(serves_new_clients, misnamed, tuple(warnings), problems)
 
 
 def _describe_lockout(evidence: NameEvidence) -> Problem:
@@ -248,8 +251,8 @@ def _find_addresses(
             other.addresses for other in evidence.lookups.values()
         )
         return () if is_zone_unused else listed.addresses or None
-    if stale := {*lookup.addresses} & {*listed.list_stale_addresses(now)}:
-        return sorted({*lookup.addresses} - stale | {*listed.addresses}) or None
+    if stale := set(lookup.addresses) & set(listed.list_stale_addresses(now)):
+        return sorted(set(lookup.addresses) - stale | set(listed.addresses)) or None
     return lookup.addresses
 
 
@@ -293,7 +296,7 @@ def _describe_missing_names(evidence: NameEvidence) -> Iterator[Problem]:
         text = f"the hosted zone {zone} has no address for {', '.join(missing)}"
         yield Problem("dns-record", text, "write the records again", REPAIR_COMMAND)
     errors = {name: lookup.error for name, lookup in evidence.lookups.items() if not lookup.addresses}
-    for name in [*errors]:
+    for name in list(errors):
         if not evidence.history.listed[
             name
         ].addresses:  # An alias or a CNAME record has replaced the stack's.
@@ -330,9 +333,10 @@ def _describe_misdirected_name(
     if not wrong:
         return
     owners = (f"{address} ({members.get(address, 'no member of this cluster')})" for address in wrong)
-    text, zone = f"{name} leads to {', '.join(owners)}", evidence.history.zone
+    text = f"{name} leads to {', '.join(owners)}"
+    zone = evidence.history.zone
     listed = evidence.history.listed[name].addresses
-    if listed and not {*wrong} <= {*listed}:
+    if listed and not set(wrong) <= set(listed):
         remedy = f"check whether the VPC asks another zone or a resolver rule for this name ({NAMES_HELP})"
         yield Problem("dns", f"{text} in the VPC, but not in the hosted zone {zone}", remedy)
     elif name in evidence.foreign_names:

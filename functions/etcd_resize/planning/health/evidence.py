@@ -247,7 +247,8 @@ def _find_deleted_files(members: Sequence[MemberEvidence]) -> Iterator[Problem]:
 
 def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
     """Yield warnings about the volume, the memory and the file descriptors of a member that still serves."""
-    name, member_id = member.name, member.member_id
+    name = member.name
+    member_id = member.member_id
     if member.status.disk_read_only:
         text = f"the disk of {name} is read-only, so etcd will stop"
         yield Problem("read-only", text, "", f"etcd-resize replace {format_command(name)}", member_id)
@@ -269,7 +270,8 @@ def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
 
 def collect_figures(member: MemberEvidence) -> MemberFigures:
     """Collect the figures of a member for the health report."""
-    status, metrics = member.status, member.metrics
+    status = member.status
+    metrics = member.metrics
     open_files, max_open_files = member.open_files or (None, None)
     return MemberFigures(
         responding=member.is_responding,

@@ -19,7 +19,8 @@ def find_last_failure(events: Iterable[tuple[float, JobEvent]], now: float) -> J
 
     A function that Lambda kills logs nothing, so a start without an end is a failure once the run must be over.
     """
-    failure, start_times = None, list[float]()
+    failure = None
+    start_times = list[float]()
     for logged_at, event in events:
         if event.outcome == "started":
             start_times.append(logged_at)

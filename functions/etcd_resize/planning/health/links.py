@@ -36,7 +36,8 @@ NETWORK_REMEDY = (
 
 def build_peer_links(examination: ClusterExamination) -> PeerLinks:
     """Build the links between the voters of an examined cluster."""
-    voters, measured = examination.view.voters, {figures.member_id for figures in examination.metrics}
+    voters = examination.view.voters
+    measured = {figures.member_id for figures in examination.metrics}
     return build_links_from_metrics(
         {format_hex_id(member.id): member.name or member.peer_urls[0] for member in voters},
         [

@@ -50,7 +50,8 @@ class Slowness:
 
 def assess_slowness(assessment: Assessment) -> Slowness:
     """Find the voters whose requests take too long, and decide which of them are at fault."""
-    report, leader = assessment.report, assessment.leader
+    report = assessment.report
+    leader = assessment.leader
     responding = [voter for voter in assessment.voters if voter.is_responding]
     followers = [member for member in responding if member != leader]
     better = [member for member in followers if not is_short_of_resources(member)]
@@ -73,7 +74,8 @@ def assess_slowness(assessment: Assessment) -> Slowness:
         )
 
     delayed = [member for member in followers if has_slow_read(member) or _has_failed_write(member)]
-    waiting, unexplained = list[AssessedMember](), list[AssessedMember]()
+    waiting = list[AssessedMember]()
+    unexplained = list[AssessedMember]()
     has_fast_follower = any(member.is_serving and member not in delayed for member in followers)
     # A silent leader that serves a follower in time is only hidden from the functions, and delays nobody.
     is_leader_hidden = leader and not leader.is_responding and has_fast_follower

@@ -50,7 +50,8 @@ class PendingStart:
     @property
     def problem(self) -> Problem:
         """Return the description for a user, whose remedy says how long to wait."""
-        names, verb = join_names(self.members), "is" if len(self.members) == 1 else "are"
+        names = join_names(self.members)
+        verb = "is" if len(self.members) == 1 else "are"
         text = f"{names} {verb} still starting, and etcd answers only when it has read all its data"
         if any(member.figures.activating_seconds is None for member in self.members):
             text = f"{names} may need more time after a planned restart or pause, and {verb} not healthy yet"
@@ -101,7 +102,8 @@ def find_pending_start(
     """
     allowance = compute_start_allowance(estimate_data_bytes(assessment.report))
     voters = [voter for voter in assessment.voters if voter.name not in given_up]
-    starting, longest = [], 0.0
+    starting = []
+    longest = 0.0
     for voter in voters:
         if own_restarts and voter.address in own_restarts:
             seconds = _compute_seconds_left(
@@ -133,7 +135,8 @@ def find_start_beside_unseen_quorum(
     hides its etcd can also hide its agent. The members named in ``ignored`` are not returned.
     """
     allowance = compute_start_allowance(estimate_data_bytes(assessment.report))
-    starting, longest = [], 0.0
+    starting = []
+    longest = 0.0
     for voter in assessment.voters:
         seconds = _compute_seconds_left(voter, allowance, restarts.get(voter.address, math.inf))
         is_silent = not (voter.reported.has_answered or voter.name in ignored)

@@ -64,7 +64,7 @@ def update_history(
         member: _record_counters(
             previous.learners.get(member, MemberHistory()), now, metrics_by_id.pop(member)
         )
-        for member in [*metrics_by_id]
+        for member in list(metrics_by_id)
         if links and member not in links.voters
     }
     members = {}

@@ -231,7 +231,8 @@ def plan_auto_defragmentation(
 
 def _can_skip_defragmentation(member: Member, quotas: Mapping[str, int]) -> bool:
     """Return whether a member is large, and has almost no free space. Even a little counts if it could end NOSPACE."""
-    size, in_use = member.health.db_size, member.health.db_in_use
+    size = member.health.db_size
+    in_use = member.health.db_in_use
     would_gain_headroom = any(
         has_quota_headroom(in_use, quotas[host]) and not has_quota_headroom(size, quotas[host])
         for host in member.hosts & quotas.keys()
@@ -257,7 +258,8 @@ def is_worth_defragmenting(health: Health, quota: int) -> bool:
     The defragmentation must free enough space, and must be safe in the member's etcd version. A large database is
     defragmented only if it is close to its ``quota``.
     """
-    free, size = health.db_size - health.db_in_use, health.db_size
+    free = health.db_size - health.db_in_use
+    size = health.db_size
     is_urgent = size > NEARLY_FULL_FRACTION * quota
     if health.db_in_use > LARGE_DATABASE_BYTES and not is_urgent:
         return False
@@ -284,14 +286,19 @@ def find_revision_regression(snapshots: Iterable[str]) -> str:
     Return its URI, or an empty string in the normal case that there is none. ``snapshots`` contains the URIs,
     oldest first. The revisions are parsed from the snapshots' names.
     """
-    highest_revision, highest_snapshot, latest_revision = 0, "", 0
+    highest_revision = 0
+    highest_snapshot = ""
+    latest_revision = 0
     for snapshot in snapshots:
         if name := snapshot_names.parse_name(snapshot):
             latest_revision = name.revision
             if name.is_final:
-                highest_revision, highest_snapshot, latest_revision = 0, "", 0
+                highest_revision = 0
+                highest_snapshot = ""
+                latest_revision = 0
             elif latest_revision >= highest_revision:
-                highest_revision, highest_snapshot = latest_revision, snapshot
+                highest_revision = latest_revision
+                highest_snapshot = snapshot
     return highest_snapshot if latest_revision < highest_revision else ""
 
 

@@ -56,7 +56,7 @@ def plan_next_restart(
     """
     if refusal := _find_restart_refusal(assessment, names):
         return refusal
-    members = [*filter(None, map(assessment.find_member, names))]
+    members = list(filter(None, map(assessment.find_member, names)))
     unhealthy = [member for member in members if not member.is_serving]
     for batch in (unhealthy, [member for member in unhealthy if not member.may_vote]):
         if batch and judge_stop(assessment, batch).risk == Risk.NONE:

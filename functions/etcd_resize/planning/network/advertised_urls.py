@@ -49,9 +49,11 @@ def plan_refusal_if_unreachable_urls(
         }
         if urls:
             places = " and ".join(f"the {port} URL {url}" for port, url in urls.items())
-            reason, remedy = _UNREACHABLE_TEXT, _build_remedy(member, urls)
+            reason = _UNREACHABLE_TEXT
+            remedy = _build_remedy(member, urls)
             if all(parse_host(url) in unresolved_names for url in urls.values()):
-                reason, remedy = "which the VPC's DNS does not resolve", f"{_DNS_REMEDY}, or {remedy}"
+                reason = "which the VPC's DNS does not resolve"
+                remedy = f"{_DNS_REMEDY}, or {remedy}"
             return Refuse(f"{member.label} advertises {places}, {reason}", remedy)
     return None
 

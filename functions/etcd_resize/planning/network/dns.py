@@ -34,7 +34,8 @@ def build_dns_records(member: MemberNames, *, tls: bool) -> list[DnsRecord]:
     may have the same value. The weight of the SRV records therefore depends on the marker, which keeps the values
     distinct.
     """
-    ssl_suffix, weight = "-ssl" if tls else "", 2 if member.marker == "green" else 1
+    ssl_suffix = "-ssl" if tls else ""
+    weight = 2 if member.marker == "green" else 1
     values = {
         (member.host_name, "A"): member.address,
         (member.domain, "A"): member.address,
@@ -91,7 +92,7 @@ def plan_record_changes(
         for member in published
         for record in build_dns_records(member, tls=tls)
     }
-    vacant_names = {*staying_names} - {member.name for member in published}
+    vacant_names = set(staying_names) - {member.name for member in published}
     obsolete_keys = {
         get_record_key(record)
         for member in members
@@ -144,13 +145,14 @@ def find_member_records(
     A member has none if another instance has overwritten any of its records. They are judged together, because not all
     of them contain an address that would show the difference.
     """
-    existing_by_key, found = {get_record_key(record): record for record in existing}, {}
+    existing_by_key = {get_record_key(record): record for record in existing}
+    found = {}
     for member in members:
         own = {get_record_key(record): record for record in build_dns_records(member, tls=tls)}
         present = {key: existing_by_key[key] for key in own if key in existing_by_key}
         if all(get_record_values(record) == get_record_values(own[key]) for key, record in present.items()):
             found.update(present)
-    return [*found.values()]
+    return list(found.values())
 
 
 def merge_member_names(
@@ -207,7 +209,8 @@ def _list_names_to_turn_on(state: State, requested: Sequence[MemberNames]) -> tu
     A rollback may have to leave such members in the cluster, where they can be the only voters. If no names were
     turned off, the members that the stack lists get none here, because their own stacks may write their records.
     """
-    abandoned, markers = state.abandoned_dns_names, {member.name: member.marker for member in requested}
+    abandoned = state.abandoned_dns_names
+    markers = {member.name: member.marker for member in requested}
     unnamed = [
         managed
         for managed in state.members

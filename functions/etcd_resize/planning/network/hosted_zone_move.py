@@ -59,7 +59,8 @@ class ZoneMove:
 
 def find_competing_zone_problem(move: ZoneMove) -> Problem | None:
     """Return a problem if the VPC would ask another of its zones, which is at least as specific as the target."""
-    answering, target = move.answering_zone, move.target
+    answering = move.answering_zone
+    target = move.target
     if not answering or answering.id == target.id or len(answering.name) < len(target.name):
         return None
     if answering.name == target.name:

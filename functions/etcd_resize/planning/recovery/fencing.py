@@ -53,7 +53,9 @@ def check_recovery_can_leave_running(
     of voters that the old cluster can have. ``abandoned`` contains the member names and the instance IDs that the user
     has given with ``--abandon``.
     """
-    causes, outlooks, conditions = [], [], []
+    causes = []
+    outlooks = []
+    conditions = []
     if unstopped:
         labels = ", ".join(f"{member} ({instance})" for instance, member in unstopped.items())
         causes.append(f"EC2 cannot stop {labels}, so etcd may still run there")
@@ -65,7 +67,9 @@ def check_recovery_can_leave_running(
         )
         outlooks.append(f"The stack never stops {instance}, so stop it yourself if it runs etcd.")
         conditions.append(f"you have stopped {instance}")
-    running, cause, outlook = {**unstopped, **(foreign or {})}, ". ".join(causes), " ".join(outlooks)
+    running = {**unstopped, **(foreign or {})}
+    cause = ". ".join(causes)
+    outlook = " ".join(outlooks)
     if len(running) < compute_quorum_size(old_size):
         return f"{cause}. These are too few for the quorum of the old cluster, so they can accept no write. {outlook}"
     if all(instance in abandoned or member in abandoned for instance, member in running.items()):
@@ -93,7 +97,7 @@ def find_instances_to_leave_running(
         and managed.identity.address not in state.recovery.abandoned_addresses
         and managed.instance not in request.abandoned_instances
     }
-    return {*request.unstopped_instances} - participants - {member.instance for member in failed_members}
+    return set(request.unstopped_instances) - participants - {member.instance for member in failed_members}
 
 
 def find_unstopped_instances(state: State, survivors: SurvivingMembers) -> tuple[str, ...]:
@@ -105,7 +109,7 @@ def find_unstopped_instances(state: State, survivors: SurvivingMembers) -> tuple
         if not (survivors.get_instance_status(managed).stopped or survivors.is_instance_stopped(managed))
         or survivors.ec2_states.get(managed.instance) == "shutting-down"
     }
-    return tuple(sorted(running | ({*state.recovery.unstopped_instances} - current)))
+    return tuple(sorted(running | (set(state.recovery.unstopped_instances) - current)))
 
 
 def list_instances_to_fence(state: State) -> list[str]:

@@ -139,9 +139,10 @@ def plan_pause(clusters: Iterable[PatroniCluster], restored: Iterable[PatroniClu
     keys, because its nodes would otherwise hold a leader race as soon as etcd is back.
     """
     restored_system_ids = {cluster.prefix: cluster.system_id for cluster in restored}
-    deletions, puts = set[bytes](), dict[bytes, bytes]()
+    deletions = set[bytes]()
+    puts = dict[bytes, bytes]()
     for cluster in clusters:
-        names = [*_ELECTION_KEY_NAMES]
+        names = list(_ELECTION_KEY_NAMES)
         if restored_system_ids.get(cluster.prefix) != cluster.system_id:
             names += _TIMELINE_KEY_NAMES
             puts[convert_to_bytes(f"{cluster.prefix}initialize")] = cluster.system_id.encode()
@@ -155,7 +156,8 @@ def plan_pause(clusters: Iterable[PatroniCluster], restored: Iterable[PatroniClu
 
 def estimate_demotion_seconds(cluster: PatroniCluster) -> float:
     """Estimate how long the cluster's primary needs to restart read-only after etcd has stopped."""
-    config, seconds = _parse_config(cluster.config) or {}, DEFAULT_DEMOTION_SECONDS
+    config = _parse_config(cluster.config) or {}
+    seconds = DEFAULT_DEMOTION_SECONDS
     for name, default in _DEFAULT_TIMEOUTS.items():
         if str(config.get(name)).isdecimal():  # Patroni accepts a number in a string, too.
             seconds += max(0, float(config[name]) - default)

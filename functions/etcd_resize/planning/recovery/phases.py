@@ -228,7 +228,8 @@ def decide_next_step(
     state: State, observation: Observation, request: RecoveryRequest, progress: RecoveryProgress
 ) -> Step:
     """Return the next step of a repair or restore."""
-    phase, survivors = state.recovery.phase, observation.survivors
+    phase = state.recovery.phase
+    survivors = observation.survivors
     if not progress.has_begun:
         return _decide_first_step(state, observation, request, progress)
     if phase == STOPPING:
@@ -256,7 +257,9 @@ def _decide_first_step(
     state: State, observation: Observation, request: RecoveryRequest, progress: RecoveryProgress
 ) -> Step:
     """Decide whether to leave the cluster alone, to undo or finish an interrupted recovery, or to stop the members."""
-    recovery, snapshot, view = state.recovery, progress.requested_snapshot, observation.view
+    recovery = state.recovery
+    snapshot = progress.requested_snapshot
+    view = observation.view
     is_working = is_current_cluster_working(state, observation)
     is_same_restore = bool(snapshot) and recovery.unfinished and recovery.snapshot == snapshot
     if not snapshot and should_resume_old_cluster(state, observation):
@@ -300,7 +303,8 @@ def should_continue_bootstrap(state: State, observation: Observation, request: R
 
     A stop would discard its progress. It is still necessary if another member may be running the old cluster.
     """
-    first, survivors = state.first_member, observation.survivors
+    first = state.first_member
+    survivors = observation.survivors
     if state.recovery.phase != BOOTSTRAPPING or not first or first.name in request.give_up:
         return False
     others = (managed for managed in survivors.responding_members if managed != first)
@@ -413,7 +417,8 @@ def can_undo(state: State, survivors: SurvivingMembers) -> bool:
 
 def should_resume_old_cluster(state: State, observation: Observation) -> bool:
     """Return whether a repair should undo an interrupted recovery, because the old cluster had or has a quorum."""
-    checkpoint, view = state.checkpoint, observation.view
+    checkpoint = state.checkpoint
+    view = observation.view
     if not (checkpoint and can_undo(state, observation.survivors)):
         return False
     return checkpoint.had_quorum or bool(
@@ -459,7 +464,8 @@ def enter_stopping(state: State, observation: Observation, run_id: str) -> State
 
     A recovery that is interrupted and begins again keeps its first checkpoint.
     """
-    recovery, survivors = state.recovery, observation.survivors
+    recovery = state.recovery
+    survivors = observation.survivors
     if state.checkpoint:
         checkpoint = replace(state.checkpoint, can_resume=is_before_point_of_no_return(state, survivors))
     else:

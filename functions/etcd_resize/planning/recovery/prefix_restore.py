@@ -73,7 +73,8 @@ def compute_range_end(prefix: bytes) -> bytes:
 
 def list_parent_prefixes(key: bytes) -> list[bytes]:
     """Return the prefixes of a key that end with a slash, such as ``/``, ``/a/`` and ``/a/b/`` for ``/a/b/c``."""
-    prefixes, end = list[bytes](), 0
+    prefixes = list[bytes]()
+    end = 0
     while (end := key.find(b"/", end) + 1) and len(prefixes) < MAX_PATRONI_DEPTH:
         prefixes.append(key[:end])
     return prefixes

@@ -95,7 +95,8 @@ def plan_snapshot_edit(
     index = _index_keys(lease_ttls, changes)
     restored_clusters = patroni.find_patroni_clusters(index.patroni_values)
     clusters = patroni.merge_clusters(restored_clusters, handling.live_clusters or ())
-    revoked, paused = select_leases_to_revoke(lease_ttls, policy), list[PatroniCluster]()
+    revoked = select_leases_to_revoke(lease_ttls, policy)
+    paused = list[PatroniCluster]()
     if policy != LEASES_KEEP:
         revoked |= patroni.select_patroni_leases(clusters, index.lease_by_key)
         paused = [cluster for cluster in clusters if handling.pause and patroni.can_pause(cluster)]
@@ -113,7 +114,9 @@ def plan_snapshot_edit(
             cluster for cluster in paused if patroni.has_pause_flag(cluster.config)
         ),
         is_patroni_list_complete=handling.live_clusters is not None,
-        demotion_seconds=max(map(patroni.estimate_demotion_seconds, {*clusters} - {*paused}), default=0.0),
+        demotion_seconds=max(
+            map(patroni.estimate_demotion_seconds, set(clusters) - set(paused)), default=0.0
+        ),
     )
     return SnapshotEdit(revoked, tuple(sorted(deletions)), pause.puts, summary)
 
@@ -126,7 +129,9 @@ def _index_keys(
     lease_ttls: Mapping[int, int], changes: Iterable[tuple[bytes, bytes | None, int]]
 ) -> _KeyIndex:
     """Replay all revisions, oldest first. Only the last revision of a key determines its value and its lease."""
-    index, report_time, health_key = _KeyIndex(), b"", HEALTH_KEY.encode()
+    index = _KeyIndex()
+    report_time = b""
+    health_key = HEALTH_KEY.encode()
     for key, value, lease in changes:
         if lease in lease_ttls:
             index.lease_by_key[key] = lease

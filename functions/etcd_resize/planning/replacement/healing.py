@@ -208,7 +208,8 @@ def _plan_instance_restart(healing: HealingState, desired: DesiredMember) -> Ste
     Return None during the grace period, after one attempt in the same outage, or if the instance is neither stopped
     nor running. A start for which EC2 had no capacity does not count as an attempt.
     """
-    outage, state = healing.outages[desired.instance], healing.instances[desired.instance].state
+    outage = healing.outages[desired.instance]
+    state = healing.instances[desired.instance].state
     if healing.lacks_capacity(desired):
         return (
             StartInstance(desired) if healing.now - outage.no_capacity_at >= CAPACITY_RETRY_SECONDS else None
@@ -262,7 +263,8 @@ def _plan_wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) 
 
     Members are replaced one at a time, so ``desired`` must be the only member with a problem.
     """
-    affected_member, name = view.find_member_by_url(desired.identity.peer_url), desired.name
+    affected_member = view.find_member_by_url(desired.identity.peer_url)
+    name = desired.name
     if other_unhealthy := [
         member for member in view.voters if member != affected_member and not member.health.serving
     ]:

@@ -32,7 +32,7 @@ def compute_next_markers(
         number for number in MEMBER_NUMBERS if parameters[number - 1] != previous.parameter_values[number - 1]
     }
     if automatic.number > previous.last_automatic_number:
-        replaced |= {*(automatic.members or MEMBER_NUMBERS)}
+        replaced |= set(automatic.members or MEMBER_NUMBERS)
     current = tuple(
         OPPOSITE_MARKER[marker] if number in replaced else marker
         for number, marker in enumerate(previous.current, 1)
@@ -69,7 +69,7 @@ def compute_initial_markers(
     parameters.
     """
     current = tuple(
-        existing.get(number, "blue" if len({*values.split()}) == 1 else "green")
+        existing.get(number, "blue" if len(set(values.split())) == 1 else "green")
         for number, values in enumerate(parameters, 1)
     )
     return ReplacementMarkers(current, parameters, automatic.number)
@@ -102,4 +102,4 @@ def format_replace_all_output(parameters: tuple[str, ...], size: int) -> str:
     The output is the parameter assignment with which a user can replace all members.
     """
     flipped = [OPPOSITE_MARKER[values.split()[0]] for values in parameters]
-    return "Members=" + (flipped[0] if len({*flipped[:size]}) == 1 else ",".join(flipped))
+    return "Members=" + (flipped[0] if len(set(flipped[:size])) == 1 else ",".join(flipped))

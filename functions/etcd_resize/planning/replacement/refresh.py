@@ -40,7 +40,8 @@ from etcd_resize.planning.rules import (
 )
 
 ALL_MEMBERS_TEXT = "all members"
-_DAY_SECONDS, _HOUR_SECONDS = 86400.0, 3600.0
+_DAY_SECONDS = 86400.0
+_HOUR_SECONDS = 3600.0
 _UPDATE_START_TIMEOUT_SECONDS = 60.0
 """After this time, a recorded refresh has either started its update or never will, because the invocation that
 recorded it has ended."""
@@ -218,7 +219,8 @@ def _plan_wait_if_minor_upgrade(state: RefreshState) -> Wait | None:
     parameters = state.stack.parameters
     source = parameters.get("EtcdRelease") or parameters.get("EtcdImage")
     name = releases.extract_version_from_url(source) if source else parameters.get("EtcdVersion", "").strip()
-    new_version, running_version = parse_version(name), parse_version(state.view.version)
+    new_version = parse_version(name)
+    running_version = parse_version(state.view.version)
     if new_version is None or running_version is None or new_version[:2] == running_version[:2]:
         return None
     current = state.view.version

@@ -39,7 +39,8 @@ def ensure_certificate_authorities(stack: ManagedStack, *, is_rollback: bool = F
     """
     if stack.authority and not stack.settings.endpoints:
         try:
-            store, inherited = stack.services.state_store, importing.read_inherited_clients(stack.authority)
+            store = stack.services.state_store
+            inherited = importing.read_inherited_clients(stack.authority)
             if inherited and not store.read_client_certificate_registry(stack.prefix).certificates:
                 store.write_client_certificate_registry(stack.prefix, inherited)
             importing.ensure_authorities(stack.authority)

@@ -126,5 +126,5 @@ def _describe_stack_with_retry(services: Services, stack: str) -> StackDescripti
 
 def replaces_all_members(record: StoredSettings, size: int) -> bool:
     """Return whether this stack update replaces the instance of every member."""
-    markers = [*zip(record.markers.current[:size], record.previous_markers.current[:size], strict=False)]
+    markers = list(zip(record.markers.current[:size], record.previous_markers.current[:size], strict=False))
     return bool(markers) and all(new != old for new, old in markers)

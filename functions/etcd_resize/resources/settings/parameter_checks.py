@@ -40,7 +40,8 @@ def check_parameters_and_describe_image(
     stack: ManagedStack, request: Request, state: State, record: StoredSettings
 ) -> ImageDescription:
     """Raise Refused if the stack cannot take these parameters. Otherwise, return the image of new members."""
-    services, settings = stack.services, stack.settings
+    services = stack.services
+    settings = stack.settings
     _check_tls_unchanged(settings, state)
     _check_volume_fits_database_quota(settings, state, record)
     image = services.instances.describe_image(settings.image_id)
@@ -84,7 +85,8 @@ def _check_volume_fits_database_quota(settings: Settings, state: State, record: 
 
     An existing cluster may keep a volume that is too small until an update changes the volume or the quota.
     """
-    before, after = dict(record.previous_properties), dict(record.properties)
+    before = dict(record.previous_properties)
+    after = dict(record.properties)
     is_unchanged = all(
         after[name] == before.get(name, after[name]) for name in ("VolumeSize", "QuotaBackendBytes")
     )

@@ -111,7 +111,8 @@ def _run_preflight_check(
     Raises Refused if the cluster cannot be changed, so that no instance is created in vain. ``replaces_members``
     says whether the update replaces any member. ``becomes_standalone`` says whether it removes ExistingEndpoints.
     """
-    services, settings = stack.services, stack.settings
+    services = stack.services
+    settings = stack.settings
     change = RequestedChange(
         settings.size, settings.quota, state.addresses, becomes_standalone, replaces_members
     )

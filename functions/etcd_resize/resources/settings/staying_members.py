@@ -52,7 +52,7 @@ def check_staying_members(
         evidence=_fetch_figures(stack, suspects, view) if size > previous_size else {},
     )
     return find_resize_blocker(
-        assess_cluster(report, [*_describe_instances(stack, suspects)]),
+        assess_cluster(report, list(_describe_instances(stack, suspects))),
         {desired.identity.address for desired in suspects},
         grows=size > previous_size,
         removes_voter=any(desired.identity.address in view.voter_hosts for desired in members[size:]),
@@ -130,7 +130,8 @@ def _may_be_replaced(stack: ManagedStack, record: StoredSettings, index: int) ->
 
 def _describe_updating_stack(stack: ManagedStack, stack_id: str) -> StackDescription:
     """Return the description of the stack during its update. An outdated one would have the previous parameters."""
-    stacks, clock = stack.services.stacks, stack.services.clock
+    stacks = stack.services.stacks
+    clock = stack.services.clock
     deadline = clock.monotonic() + STALE_STATUS_SECONDS
     while (
         description := stacks.describe(stack_id)

@@ -38,8 +38,10 @@ def check_zone_move(stack: ManagedStack, state: State) -> str:
     warning, because it loses no names. A new zone of the stack needs no check, because it is the VPC's most specific
     one. If AWS keeps throttling a call, the update is refused, because a later attempt can be checked.
     """
-    record, domain = stack.stored_settings, stack.settings.domain
-    before, target_id = dict(record.previous_properties), dict(record.properties).get("HostedZoneId", "")
+    record = stack.stored_settings
+    domain = stack.settings.domain
+    before = dict(record.previous_properties)
+    target_id = dict(record.properties).get("HostedZoneId", "")
     keeps_domain = domain and normalize_name(before.get("Domain", "")) == domain
     if not (state.members and keeps_domain) or target_id in {"", before.get("HostedZoneId")}:
         return ""
@@ -81,7 +83,9 @@ def _observe_move(stack: ManagedStack, state: State, previous_id: str, target_id
 
     ``previous_id`` is the previous value of ``HostedZoneId``, which is empty for the stack's own zone.
     """
-    services, stack_id, domain = stack.services, stack.stored_settings.stack_id, stack.settings.domain
+    services = stack.services
+    stack_id = stack.stored_settings.stack_id
+    domain = stack.settings.domain
     if not (vpc := services.stacks.describe(stack_id).parameters.get("VpcId")):
         raise Refused("the stack has no parameter VpcId", remedy="")
     vpc_zones = tuple(services.list_vpc_zones(vpc, stack_id.split(":")[3]))
@@ -124,7 +128,8 @@ def _probe_target_zone(services: Services, move: ZoneMove, address: str) -> Prob
     if not (name := hosted_zone_move.choose_probe_name(move, PROBE_LABEL_PREFIX + token_hex(4))):
         raise Refused("the stack's own zone has the same name, so no lookup can test it", remedy="")
     logger.info("%scheck the zone: %s", PLAN_LOG_PREFIX, Wait("probe", f"Route 53 is publishing {name}"))
-    zone, clock = services.open_hosted_zone(move.target.id), services.clock
+    zone = services.open_hosted_zone(move.target.id)
+    clock = services.clock
     record = {"Name": name, "Type": "A", "TTL": DNS_TTL_SECONDS, "ResourceRecords": [{"Value": address}]}
     change_id = retry_until_permitted(services, lambda: zone.change_records([record]), Refused)
 
