@@ -171,7 +171,6 @@ def test_repair_continues_from_the_survivor_once_the_members_that_cannot_start_a
 ) -> None:
     shell = DocShell(world, tmp_path).use_policy("on-call")
     stop_members(world, [2, 3])
-    wait_until(lambda: len(world.endpoints) == 1, "the machines are off")
     before = world.fingerprint_machines()
 
     with world.inject_fault("no-capacity", "us-east-1b\nus-east-1c"):

@@ -34,7 +34,7 @@ def terminate_members(world: World, numbers: Iterable[int]) -> None:
 
 
 def stop_members(world: World, numbers: Iterable[int]) -> None:
-    """Stop the instances of these members, even if they are protected, and wait until EC2 reports them as stopped."""
+    """Stop the instances of these members, even if they are protected, and wait until their machines are off."""
     ec2 = world.playground.client("ec2")
     instances = [world.get_machine(number).instance for number in numbers]
     world.playground.unprotect_instances(*instances)
@@ -43,7 +43,10 @@ def stop_members(world: World, numbers: Iterable[int]) -> None:
     def are_all_stopped() -> bool:
         reservations = ec2.describe_instances(InstanceIds=instances)["Reservations"]
         states = {instance["State"]["Name"] for entry in reservations for instance in entry["Instances"]}
-        return states == {"stopped"}
+        machines = [machine for machine in world.machines if machine.instance in instances]
+        return states == {"stopped"} and not any(
+            machine.pid or machine.state == "running" for machine in machines
+        )
 
     wait_until(are_all_stopped, "the instances are stopped")
 
