@@ -58,7 +58,8 @@ def wrap_text(text: str, width: int | None) -> str:
     column = 0
     indentation = ""
     for match in _UNBREAKABLE_PATTERN.finditer(text):
-        piece, visible = match[0], re.sub(_CONTROL_SEQUENCE, "", match[0])
+        piece = match[0]
+        visible = re.sub(_CONTROL_SEQUENCE, "", piece)
         is_too_long = column + len(visible.partition("\n")[0]) > width
         if column == 0 and (line_start := _INDENTATION_PATTERN.match(text, match.start())):
             indentation = " " * len(line_start[0])

@@ -84,7 +84,8 @@ def observe_stack(
         return add_deployment_obstacle(account, stack, observe()), []
     with ThreadPoolExecutor() as pool:
         failures_future = pool.submit(fetch_failures)
-        situation, last_failures = observe(failures_future.result), failures_future.result()
+        situation = observe(failures_future.result)
+        last_failures = failures_future.result()
     causes = {failure: look_up_remedy(failure.message) for failure in last_failures}
     missing = missing_grants.find_missing_grants(account, last_failures)
     commands = (

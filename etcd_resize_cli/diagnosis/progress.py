@@ -126,7 +126,8 @@ def find_logged_step(lines: Iterable[Mapping[str, Any]], now: float) -> CurrentS
         age = max(0, round(now - line["timestamp"] / 1000))
         if message.startswith(PLAN_LOG_PREFIX):
             text, is_waiting = parse_first_step_from_log_line(message)
-            previous, identity = identity, _MEASUREMENT_PATTERN.sub("", text)
+            previous = identity
+            identity = _MEASUREMENT_PATTERN.sub("", text)
             seconds = current.seconds if current and identity == previous else age
             current = CurrentStep(WAIT_STEP, text, seconds) if is_waiting else CurrentStep(text, "", seconds)
         elif message.startswith(WAIT_LOG_PREFIX):

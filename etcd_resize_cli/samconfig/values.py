@@ -12,8 +12,10 @@ from contextlib import suppress
 
 FILE_SCHEME = "file://"
 INCLUDE_KEY = "$include"
-MAX_PARAMETERS, MAX_STRING_LENGTH = 1000, 30_000
-"""The limits of a setting. CloudFormation accepts only 200 parameters, with 4,096 characters in each."""
+MAX_PARAMETERS = 1000
+"""The maximum number of parameters in a setting. CloudFormation accepts only 200."""
+MAX_STRING_LENGTH = 30_000
+"""The maximum length of a string in a setting. CloudFormation accepts only 4,096 characters in a parameter."""
 LIST_PARAMETERS = frozenset({"SubnetIds", "RouteTableIds", "ExistingEndpoints", "TlsAuthorities", "Members"})
 """The parameters whose items are separated by commas. Quotes would not make a list with spaces valid."""
 _NAME = r"""(?P<name>[A-Za-z0-9]+|"[A-Za-z0-9]+"|'[A-Za-z0-9]+')"""

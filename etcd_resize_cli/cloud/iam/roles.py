@@ -21,8 +21,10 @@ from etcd_resize_cli.cloud.iam.role_prefixes import (
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 
-ROLE_NAME, ROLE_STACK_NAME = "etcd-resize", "etcd-resize-role"
-"""The names of the default role and of its stack."""
+ROLE_NAME = "etcd-resize"
+"""The name of the default role."""
+ROLE_STACK_NAME = "etcd-resize-role"
+"""The name of the default role's stack."""
 ROLE_TEMPLATE_NAME = "role.yaml"
 PREFIX_ROLE_TEMPLATE_NAME = "prefix-role.yaml"
 BOUNDARY_PARAMETER = "PermissionsBoundary"

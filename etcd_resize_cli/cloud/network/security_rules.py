@@ -16,8 +16,10 @@ from etcd_resize_cli.templates import TemplateEvaluator
 
 SECURITY_GROUP_TYPE = "AWS::EC2::SecurityGroup"
 INGRESS_RULE_TYPE = "AWS::EC2::SecurityGroupIngress"
-MEMBER_GROUP, FUNCTION_GROUP = "MemberSecurityGroup", "ProviderSecurityGroup"
-"""The logical IDs of the stack's security groups, which are the same in all releases."""
+MEMBER_GROUP = "MemberSecurityGroup"
+"""The logical ID of the members' security group, which is the same in all releases."""
+FUNCTION_GROUP = "ProviderSecurityGroup"
+"""The logical ID of the function's security group, which is the same in all releases."""
 ALL_PORTS = range(65536)
 ALL_ADDRESSES = IPv4Network("0.0.0.0/0")
 HTTPS_PORTS = range(443, 444)

@@ -82,7 +82,8 @@ class Account:
         denials.register_handlers(self._session.events)
         outages.register_handlers(self._session.events)
         request_tokens.register_handlers(self._session.events)
-        self._get_cached_client, self._session_lock = cache(self._create_client), threading.Lock()
+        self._get_cached_client = cache(self._create_client)
+        self._session_lock = threading.Lock()
         self.log_search_limiter = RateLimiter(LOG_SEARCHES_PER_SECOND, LOG_SEARCH_BURST)
 
     @property

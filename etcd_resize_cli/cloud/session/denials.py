@@ -71,7 +71,8 @@ def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any
         resource = ""
         message = f"{message} (the call needs {action})"
     denial = Denial(describe_purpose(action, resource or context.get("s3_arn", "")), action)
-    error["Message"], parsed[RESPONSE_KEY] = message, denial
+    error["Message"] = message
+    parsed[RESPONSE_KEY] = denial
     _is_reported.setdefault(denial, False)
 
 

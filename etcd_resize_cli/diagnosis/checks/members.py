@@ -174,7 +174,8 @@ def _is_restart_futile(member: AssessedMember) -> bool:
         or (member.cause and member.cause.kind in KINDS_THAT_NEED_REPLACEMENT)
     ):
         return True
-    instance, (min_seconds, max_seconds) = member.instance, RECENT_RESTART_RANGE_SECONDS
+    instance = member.instance
+    min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
     return bool(
         instance
         and instance.state == "running"

@@ -131,9 +131,11 @@ class Table:
         if limit and sum(widths) + 2 * (len(widths) - 1) > limit:
             return ["", *formatting.format_table([header, *lines])]
         if not self._widths:
-            self._widths, lines = widths, [header, *lines]
+            self._widths = widths
+            lines = [header, *lines]
         elif (wider := list(map(max, self._widths, widths))) != self._widths:
-            self._widths, lines = wider, [(), header, *lines]
+            self._widths = wider
+            lines = [(), header, *lines]
         return ["  ".join(map(str.ljust, line, [*self._widths, 0])).rstrip() for line in lines]
 
 

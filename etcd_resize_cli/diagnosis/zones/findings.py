@@ -359,7 +359,7 @@ def find_placement_problems(layout: Layout) -> list[Problem]:
     }:
         text = (
             f"{', '.join(stranded)} could not be replaced, because AWS does not offer the InstanceType"
-            f" {layout.parameters.instance_type} in {', '.join(sorted({*stranded.values()}))}"
+            f" {layout.parameters.instance_type} in {', '.join(sorted(set(stranded.values())))}"
         )
         problems.append(Problem("join", text, "deploy with another InstanceType"))
     return problems
