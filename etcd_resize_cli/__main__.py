@@ -97,6 +97,7 @@ def build_parser() -> SuggestingParser:
         action=PrintVersionAction,
         help="print the release that deploy installs, and exit",
     )
+
     subcommands = root_parser.add_subparsers(
         prog=root_parser.prog,
         metavar="COMMAND",
@@ -111,6 +112,7 @@ def build_parser() -> SuggestingParser:
                 command=spec.name
             )
             root_parser.add_help_entry(spec.name, spec.summary)
+
     return root_parser
 
 
@@ -137,6 +139,7 @@ def main(argv: list[str] | None = None) -> int:
         # Python's last garbage collection would scan all of boto3's service models, and delay the exit.
         atexit.register(gc.freeze)
         _configure_standard_streams()
+
     command_line = sys.argv[1:] if argv is None else argv
     status: object = 1
     try:

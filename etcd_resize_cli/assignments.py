@@ -22,10 +22,12 @@ def split_words(
     pairs: list[tuple[str, str]] = []
     operands: list[str] = []
     follows_assignment = False
+
     for word in words:
         name, equals, value = word.partition("=")
         continues_list = follows_assignment and (pairs[-1][1].endswith(",") or word.startswith(","))
         follows_assignment = bool(equals or continues_list) and not is_operand(word)
+
         if not follows_assignment:
             operands.append(word)
         elif equals and not name.strip():
@@ -34,6 +36,7 @@ def split_words(
             pairs.append((name.strip(), value))
         else:
             pairs[-1] = (pairs[-1][0], pairs[-1][1] + word)
+
     return pairs, operands
 
 

@@ -22,12 +22,14 @@ def format_table(rows: Sequence[Sequence[str]], *, right_aligned: Collection[int
     rows = [list(map(escape_text, row)) for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     limit = get_terminal_width(sys.stdout) or sys.maxsize
+
     lines: list[str] = []
     for number, group in enumerate(_group_columns(widths, limit)):
         # The first table lists every row. Another one needs only its header and the rows that have a value in it.
         shown = [row for row in rows if not number or any(row[index] for index in group[1:])]
         if number and len(shown) <= 1:
             continue
+
         lines += [""] if number else []
         for row in shown:
             cells = [
@@ -38,6 +40,7 @@ def format_table(rows: Sequence[Sequence[str]], *, right_aligned: Collection[int
             lines += (
                 [line] if len(line) <= limit else [row[0], *(COLUMN_GAP + row[index] for index in group[1:])]
             )
+
     return lines
 
 

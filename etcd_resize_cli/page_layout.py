@@ -122,9 +122,11 @@ def _lay_out_table(
         table.add_column(header)
     for row in rows:
         table.add_row(*row)
+
     if console.measure(table, options=console.options.update_width(sys.maxsize)).maximum <= console.width:
         yield table
         return
+
     for index, row in enumerate(rows):
         if index:
             yield Text()

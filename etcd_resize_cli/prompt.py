@@ -188,8 +188,10 @@ def announce_risks(risks: Iterable[str], *, wait: bool) -> None:
     if not (warnings := [f"Warning: {risk}" for risk in risks]):
         return
     print(*warnings, sep="\n", file=sys.stderr)
+
     if not (wait and _can_read_terminal()):
         return
+
     try:
         print(
             f"This starts in {ANNOUNCEMENT_SECONDS:g} seconds. To cancel, press Ctrl-C, or type no and press Enter."
@@ -217,6 +219,7 @@ def _wait_for_cancellation(deadline: float) -> bool:
                 return answer.lower().startswith("n")
             if answer:  # It may be the next of several pasted commands, which the shell will now never see.
                 print(f"{answer!r} is neither yes nor no, and is ignored.", file=sys.stderr)
+
     time.sleep(max(deadline - time.monotonic(), 0))  # After the end of the input, Ctrl-C still works.
     return False
 

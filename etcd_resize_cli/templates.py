@@ -60,6 +60,7 @@ class TemplateEvaluator:
             return [self.evaluate(entry) for entry in value]
         if not isinstance(value, Mapping) or len(value) != 1:
             return value
+
         ((function, arguments),) = value.items()
         functions: dict[str, Callable[[Any], Any]] = {
             "Ref": self._resolve_reference,
@@ -74,6 +75,7 @@ class TemplateEvaluator:
             "Fn::Split": lambda operands: str(self.evaluate(operands[1])).split(operands[0]),
             "Fn::Select": lambda operands: self.evaluate(operands[1])[int(operands[0])],
         }
+
         if function not in functions:
             raise CommandError(
                 f"the settings in the template of the stack have {function}, which this release cannot read"

@@ -54,6 +54,7 @@ def wrap_text(text: str, width: int | None) -> str:
     """
     if width is None:
         return text
+
     pieces = []
     column = 0
     indentation = ""
@@ -61,10 +62,13 @@ def wrap_text(text: str, width: int | None) -> str:
         piece = match[0]
         visible = re.sub(_CONTROL_SEQUENCE, "", piece)
         is_too_long = column + len(visible.partition("\n")[0]) > width
+
         if column == 0 and (line_start := _INDENTATION_PATTERN.match(text, match.start())):
             indentation = " " * len(line_start[0])
         elif is_too_long and column > len(indentation) and piece.startswith(" ") and visible.strip():
             piece, visible = (f"\n{indentation}{part.lstrip(' ')}" for part in (piece, visible))
+
         pieces.append(piece)
         column = len(visible.rpartition("\n")[2]) + (0 if "\n" in visible else column)
+
     return "".join(pieces)

@@ -144,6 +144,7 @@ def format_patroni_settings(
     # The endpoints are addresses for as long as a member's certificate lacks the DNS names.
     if domain and all(f".{domain}:" in host for host in hosts):
         hosts.insert(0, f"{domain}:{urls[0].port}")
+
     settings = {"hosts": hosts, "use_proxies": True, "protocol": urls[0].scheme}
     if user:
         settings["username"] = user
@@ -151,6 +152,7 @@ def format_patroni_settings(
         settings["password"] = password
     if urls[0].scheme == "https":
         settings |= _build_certificate_path_settings(("cacert", "cert", "key"), folder)
+
     for line in _dump_yaml_lines({"etcd3": settings}):
         if line.startswith("  hosts:"):
             yield "  # If Patroni or patronictl cannot start because the first host fails, put a healthy member first."

@@ -89,9 +89,11 @@ class Application:
         """
         if self.name == SHARED_CLIENT_NAME and stored[KEY_FILE] == self._download_shared_file(KEY_FILE):
             return ""
+
         certificate = find_certificate_of_private_key(stored)
         if certificate is None:
             return "a private key without a matching certificate, which may be that of another client"
+
         owners = {issued.serial: issued.name for issued in self.list_certificates()}
         if owner := owners.get(certificate.serial):
             return "" if owner == self.name else f"the private key of the client {owner}"
@@ -100,6 +102,7 @@ class Application:
             authorities = stored.get(CA_FILE, "").encode()
             if connection.is_current_or_former_ca(self.account, self.stack, authorities):
                 return ""
+
         return (
             f"the private key of a certificate that the stack {self.stack.name} does not list, which may be that of"
             " another stack's client"
@@ -127,6 +130,7 @@ class Application:
             )
             self._request_certificate(action)
             return f"Give the newest shared bundle to each client that has an earlier one. {store}"
+
         secret = store.name if isinstance(store, SecretBundle) else ""
         try:
             response = self._request_certificate(action, kubernetes=kubernetes, secret=secret)
@@ -135,6 +139,7 @@ class Application:
                 f"the function did not respond, so the key of {self.name}'s newest certificate may be lost: if"
                 f" etcd-resize client list shows a new one, run etcd-resize client renew {self.name}"
             ) from error
+
         try:
             files = {
                 name: connection.clean_bundle_file(name, text) for name, text in response["Files"].items()
@@ -147,6 +152,7 @@ class Application:
                 )
                 send_request(self.account, self.stack, request)
             raise
+
         return f"The certificate of {self.name} is valid until {format_date(response['Expires'])}. {store}"
 
     @cached_property
@@ -176,12 +182,14 @@ def issue_certificate_and_print_settings(
     check_response = application.dry_run_certificate_issuance(action, kubernetes=kubernetes)
     store = application.choose_certificate_store(folder, secret or check_response["Secret"])
     kubernetes = check_response["Kubernetes"]
+
     with store.reserve(application.describe_private_key_conflict):
         notes = [application.issue_and_store_certificate(action, store, kubernetes=kubernetes)]
     if action == "renew" and name != SHARED_CLIENT_NAME:
         notes.append(f"When {name} uses the new files, run etcd-resize client revoke {name} --old")
     elif kubernetes:
         notes.append(f"etcd has the user {name} with the role root, which Kubernetes needs to compact.")
+
     if kubernetes:
         settings: Iterable[str] = bundles.format_kubeadm_settings(endpoints, store.install_path)
     else:
@@ -198,6 +206,7 @@ def issue_certificate_and_print_settings(
         settings = bundles.format_patroni_settings(
             endpoints, application.stack.outputs.get("Domain", ""), store.install_path, user
         )
+
     print(*notes, sep="\n", file=sys.stderr)
     print(*settings, sep="\n")
 
@@ -228,6 +237,7 @@ def print_certificates(certificates: list[operations.ListedCertificate], *, as_j
     if as_json:
         print(json.dumps(list(map(to_dict, sorted_certificates)), indent=2))
         return
+
     rows = [("client", "state", "expires", "authority", "serial", "")]
     for certificate in sorted_certificates:
         notes = (
@@ -246,6 +256,7 @@ def print_certificates(certificates: list[operations.ListedCertificate], *, as_j
                 ", ".join(filter(None, notes)),
             )
         )
+
     print(*formatting.format_table(rows), sep="\n")
 
 
@@ -260,23 +271,27 @@ def revoke_certificates(application: Application, *, only_old: bool, disconnect:
     request = operations.RevokeCertificates(
         application.stack.state_prefix, name, old=only_old, disconnects=disconnect
     )
+
     note = "No member has been restarted, so open connections stay. To close them, run this command again."
     with (
         report_if_interrupted(note if disconnect else ""),
         console.status("sending the revocation list to the members"),
     ):
         response = send_request(application.account, application.stack, request)
+
     outcome = f"The {'older ' * only_old}certificates of {name} are revoked"
     if unfinished := response["Unfinished"]:
         retry_hint = "\nNo member was restarted: after that, run this command again." * disconnect
         raise CommandError(f"{outcome}, but {'. Also, '.join(unfinished)}{retry_hint}")
     print(f"{outcome}, and all members refuse new connections with them.")
+
     if not disconnect:
         print(
             "Open connections stay. To close them, run"
             f" etcd-resize client revoke {name}{' --old' * only_old} --disconnect"
         )
         return
+
     print("The members restart one at a time, which closes the connections of all clients.")
     print(f"Restarted {', '.join(_restart_members_with_progress(application, console))}.")
 

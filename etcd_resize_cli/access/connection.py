@@ -45,6 +45,7 @@ def download_certificates_and_build_etcdctl_exports(account: Account, stack: Sta
         with destination.reserve(partial(_describe_private_key_conflict, bundle)):
             destination.store_files(bundle)
         variables |= {name: str(folder / file) for name, file in BUNDLE_FILE_NAMES.items()}
+
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
     if note := describe_proxy(variables["ETCDCTL_ENDPOINTS"], os.environ):
         print(note, file=sys.stderr)
@@ -133,6 +134,7 @@ def _choose_certificate_folder(
     account_folder = get_config_folder(account, f"{stack.name}@{_get_stack_account_id(stack)}")
     owner_file = default_folder / OWNER_FILE_NAME
     ca_file = default_folder / BUNDLE_FILE_NAMES["ETCDCTL_CACERT"]
+
     if account_folder.exists():
         return account_folder
     if owner_file.exists():

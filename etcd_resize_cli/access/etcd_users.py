@@ -59,6 +59,7 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
     """Add a user with a random password. Print its Patroni settings to stdout, and all notes to stderr."""
     if user.folder and not user.has_certificate:
         raise CommandError("--folder is for the files of a certificate: add --certificate")
+
     name = user.name
     password = secrets.token_hex(24)
     folder = bundles.DEFAULT_INSTALL_PATH
@@ -66,6 +67,7 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
         notes, folder = _add_user_with_certificate(account, stack, user, password)
     else:
         notes = _add_user_without_certificate(account, stack, user, password)
+
     if user.secret:
         command = format_command(
             *("aws", "secretsmanager", "get-secret-value", "--secret-id", user.secret),
@@ -74,6 +76,7 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
         extraction = " | jq -r .password" if user.has_certificate else ""
         notes.append(f"Add the password to the settings below. This prints it: {command}{extraction}")
     print(*notes, sep="\n", file=sys.stderr)
+
     printed_password = "" if user.secret else password
     print(
         *bundles.format_patroni_settings(
@@ -114,6 +117,7 @@ def _add_user_with_certificate(
     application = Application(account, stack, user.name)
     application.dry_run_certificate_issuance("add")
     store = application.choose_certificate_store(user.folder, user.secret)
+
     with store.reserve(application.describe_private_key_conflict):
         notes = _create_etcd_user(account, stack, user, password)
         try:
@@ -123,6 +127,7 @@ def _add_user_with_certificate(
         except BaseException:
             send_request(account, stack, operations.RemoveUser(user.name))
             raise
+
     return [*notes, certificate_note], store.install_path
 
 
@@ -135,6 +140,7 @@ def _create_etcd_user(account: Account, stack: Stack, user: NewUser, password: s
     )
     with report_if_interrupted(note):
         response = send_request(account, stack, operations.AddUser(user.name, password, prefix, root))
+
     notes = [f"{user.name} can read and write {user.prefix or 'everything'}."]
     if response["Others"]:
         notes.append(f"These users can read or write there, too: {escape_text(response['Others'])}.")

@@ -55,6 +55,7 @@ def find_certificate_of_private_key(files: Mapping[str, str]) -> Certificate | N
         ]
     except ValueError:
         return None
+
     # The functions generate elliptic curve keys, whose encoding ends with the public key.
     if not public_key or not private_key.endswith(public_key):
         return None

@@ -176,6 +176,7 @@ class SecretBundle:
             conflict := find_key_conflict(content)
         ):
             raise CommandError(f"the secret {self.name} has {conflict}: choose another name with --secret")
+
         try:
             yield
         except BaseException:

@@ -27,6 +27,7 @@ def describe_adoption(stack: Stack, survey: AdoptionSurvey) -> Iterator[str]:
     for old in survey.old_members:
         yield f"    {old.member.label} at {old.member.peer_urls[0]}: {describe_traffic(old.traffic)}"
     yield "- Clear ExistingEndpoints. No instance is replaced. Deleting the stack then deletes the cluster."
+
     if location := stack.parameters.existing_tls_bucket_key:
         target = f"s3://{stack.get_output('SnapshotsBucket')}/{stack.cluster_name}/pki/authority"
         yield f"- Copy the certificate authority and its private key from s3://{location} to {target}."
@@ -34,6 +35,7 @@ def describe_adoption(stack: Stack, survey: AdoptionSurvey) -> Iterator[str]:
             yield f"  The key is also copied to the bucket {copy_bucket}, where anyone with read access can read it."
         yield "  The certificates of the clients and of the old members stay valid."
         yield f"Warning: {SHARED_CA_WARNING}"
+
     yield from _describe_compaction(survey)
 
 
@@ -65,6 +67,7 @@ def _describe_compaction(survey: AdoptionSurvey) -> Iterator[str]:
         yield "How much history the cluster has is unknown."
     else:
         yield f"The cluster has the history of the revisions {survey.oldest_revision} to {survey.revision}."
+
     for mode, retention in survey.compactions:
         if not (mode and retention):
             effect = "its compaction applies, whose settings are unknown"

@@ -111,6 +111,7 @@ class Adoption:
         survey = self._invoke_maintenance(
             "looking for clients of the old members", operations.SurveyOldMembers()
         )
+
         filters = {
             "tag-key": [PROVIDER_TAG],
             # A copy of an instance has the other tags, but no stack manages it.
@@ -120,6 +121,7 @@ class Adoption:
         }
         instances = find_instances(self.changer.account.client("ec2"), filters)
         addresses = {instance.get("PrivateIpAddress") for instance in instances}
+
         old_members = (
             replace(old, is_managed=True) if old.member.hosts & addresses else old
             for old in survey.old_members

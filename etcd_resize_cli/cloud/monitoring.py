@@ -24,6 +24,7 @@ def describe_alarm_topic(account: Account, stack: Stack) -> AlarmTopic:
                 attributes = client.get_topic_attributes(TopicArn=arn).get("Attributes", {})
             except client.exceptions.NotFoundException:
                 return AlarmTopic(exists=False)
+
             confirmed = attributes.get("SubscriptionsConfirmed", "")
             return AlarmTopic(
                 exists=True,

@@ -149,9 +149,11 @@ class Inventory:
         """
         if status.must_be_deleted:
             return []
+
         problems = [damage.problem for damage in self.damages]
         if self.deleted_image_parameter:
             problems.append(self.deleted_image_parameter.problem)
+
         if self.missing_artifacts:
             text = (
                 "templates or code that were uploaded for this stack are no longer in S3, so a resize, the replacement"
@@ -159,6 +161,7 @@ class Inventory:
             )
             command = REPAIR_COMMAND if status.way_out == WayOut.CONTINUE_ROLLBACK else "etcd-resize deploy"
             problems.append(Problem("missing", text, "a deploy uploads them again", command))
+
         if self.missing:
             problems.append(
                 Problem(
@@ -168,6 +171,7 @@ class Inventory:
                     REPAIR_COMMAND,
                 )
             )
+
         return problems
 
 
@@ -215,6 +219,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
             for resource in nested
             if not resource.is_member_stack
         }
+
         checks = [
             pool.submit(_detect_resource_deletion_or_damage, account, stack, resource)
             for resource in resources
@@ -223,9 +228,11 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
         alarms_future = pool.submit(
             _find_missing_alarms, account, [resource for resource in resources if resource.type == ALARM_TYPE]
         )
+
         template = template_future.result()
         physical_ids = {resource.logical_id: resource.physical_id for resource in resources}
         rules_future = pool.submit(security_groups.audit_rules, account, stack, template, physical_ids)
+
         artifacts = {
             resource: get_artifact_location(template["Resources"].get(resource.logical_id, {}))
             for resource in resources
@@ -234,6 +241,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
             artifact: pool.submit(_is_object_missing, account, *artifact)
             for artifact in filter(None, set(artifacts.values()))
         }
+
     watch_inventory = next(
         (future.result() for resource, future in nested_inventories.items() if nested[resource].result()),
         Inventory(),
@@ -249,6 +257,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
         _detect_deleted_users_zone(stack, records),
     ]
     removed_resources = template.get("Metadata", {}).get(REPAIR_METADATA_KEY, {}).get("Resources", {})
+
     return Inventory(
         (*resources, *watch_inventory.resources),
         (

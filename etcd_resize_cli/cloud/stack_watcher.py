@@ -45,6 +45,7 @@ class StackWatcher:
         self._console = console or create_console(quiet=True)
         self._shows_steps = console is not None
         self._start_time = time.time()
+
         newest = next(iter_stack_events(account.client("cloudformation"), stack.id), None)
         since = newest["Timestamp"] if newest else datetime.fromtimestamp(0, UTC)
         self._followed_stacks = {stack.id: since}
@@ -55,6 +56,7 @@ class StackWatcher:
             [stack.status] if stack.status == StackStatus.DELETE_IN_PROGRESS else []
         )
         """The statuses of the stack in its new events, oldest first."""
+
         self._steps = StepReader(account, includes_waits=not self._console.is_interactive)
 
     def wait_for_completion(self, cleanup_timeout: float = math.inf) -> StackStatus:
@@ -67,6 +69,7 @@ class StackWatcher:
         cleanup_deadline = math.inf
         resting_since = 0.0
         describe = partial(describe_stack, self._account, self._stack.id)
+
         with self._console.status(self._stack.name) as spinner:
             while True:
                 previous_status = self._stack.status
@@ -76,9 +79,11 @@ class StackWatcher:
                 if self._stack.is_changing or self._stack.status != previous_status:
                     resting_since = seconds
                 is_overdue = seconds - resting_since > OPERATION_START_TIMEOUT_SECONDS
+
                 # The next poll makes up for unreadable events, unless this poll is the last.
                 self._print_new_progress(outage_timeout=OUTAGE_TIMEOUT_SECONDS if is_overdue else 0)
                 status = events.find_operation_status(self._statuses)
+
                 if status == StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS:
                     cleanup_deadline = min(cleanup_deadline, seconds + cleanup_timeout)
                 if (status and not status.is_changing) or seconds > cleanup_deadline:
@@ -86,9 +91,11 @@ class StackWatcher:
                 if self._stack.status == StackStatus.DELETE_COMPLETE or is_overdue:
                     status = self._get_status_without_final_event()
                     break
+
                 wait_text = f": {self._steps.wait_reason}" if self._steps.wait_reason else ""
                 spinner.update(f"{self._stack.name}: {status or 'starting'}, {seconds:.0f} s{wait_text}")
                 time.sleep(POLL_INTERVAL_SECONDS)
+
         self._console.print(f"{self._stack.name}: {status} after {seconds:.0f} s")
         return status
 
@@ -145,9 +152,11 @@ class StackWatcher:
                         event, self._stack.cluster_name, is_rolling_back=is_rolling_back
                     )
                     lines.append((event["Timestamp"], text))
+
         if self._shows_steps:
             with denials.skip_on_error(PROGRESS_PURPOSE):
                 lines += self._steps.read_new_steps(self._stack, self._start_time)
+
         for timestamp, text in sorted(lines, key=lambda entry: entry[0]):
             if text:
                 self._console.print(format_progress_line(timestamp, text))

@@ -102,6 +102,7 @@ def _parse_action(line: str) -> Action:
         program, *words = shlex.split(line)
     except ValueError:  # Releases up to 0.8 did not quote the names of members.
         program, *words = line.split(" ")
+
     if program != PROGRAM:
         return ExternalCommand(line)
     match words:

@@ -58,6 +58,7 @@ class CommandHistory:
         problem_kinds = sorted(problem.kind for problem in problems if problem.command == command)
         runs = self._runs if command else {}
         self._save(problem_kinds, runs)
+
         parts = command.split(" && ")
         # A command that was run without the ones before it was bound to fail.
         for part in takewhile(runs.__contains__, parts):

@@ -44,12 +44,14 @@ def list_instances(
     records = {record.instance: record for record in managed}
     filters = {f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")], **NOT_TERMINATED_FILTER}
     instances = _describe_instances(account, stack, filters, records)
+
     if missing := records.keys() - {instance.id for instance in instances}:
         instances += _describe_instances(account, stack, {"instance-id": sorted(missing)}, records)
     instances += [
         MemberInstance(records[instance_id].name, records[instance_id].address, instance_id, TERMINATED)
         for instance_id in missing - {instance.id for instance in instances}
     ]
+
     return sorted(
         (instance for instance in instances if instance.is_own or include_foreign),
         key=lambda instance: (instance.member, instance.address),
@@ -87,6 +89,7 @@ def list_foreign_instances_at_addresses(
     """
     if not managed:
         return []
+
     filters = {
         ADDRESS_FILTER: [record.address for record in managed],
         "vpc-id": [stack.parameters.vpc_id],

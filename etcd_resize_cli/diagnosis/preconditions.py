@@ -29,6 +29,7 @@ def _find_obstacles(action: Action, situation: Situation) -> Iterator[str]:
     yield from _find_stack_obstacles(action, situation)
     if not situation.report.state:
         return
+
     yield from _find_interrupted_work(action, situation)
     match action:
         case Restart(names):
@@ -112,15 +113,18 @@ def _find_update_obstacles(situation: Situation) -> Iterator[str]:
 def _find_replacement_obstacles(action: Replace, situation: Situation) -> Iterator[str]:
     assessment = situation.assessment
     report = situation.report
+
     yield from _find_update_obstacles(situation)
     if situation.stack_members and (unknown := set(action.members) - set(situation.stack_members)):
         yield f"the stack has no member {', '.join(sorted(unknown))}"
     if report.select_problems("downgrade"):
         yield "a downgrade is enabled"
+
     changed = dict(split_words(action.parameters)[0])
     if report.select_problems("no-space") and (quota := (situation.parameters | changed).quota_bytes):
         size = max((member.db_size for member in report.members), default=0)
         yield from [] if has_quota_headroom(size, quota) else ["the database is full"]
+
     # Every update also removes the members that an earlier one has left behind.
     leaving = [
         member
@@ -131,6 +135,7 @@ def _find_replacement_obstacles(action: Replace, situation: Situation) -> Iterat
         yield KEY_OBSTACLE
     if not (action.zone or changed.keys() & {"SubnetIds", "InstanceType"}):
         yield from _find_failed_zones(situation, [member.name for member in leaving if member.is_wanted])
+
     if blocking := find_members_that_block_joins(assessment, leaving):
         yield f"no member can join until these are healthy voters, or have been removed: {join_names(blocking)}"
     # The update removes unhealthy voters before any member joins.

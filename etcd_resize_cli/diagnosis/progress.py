@@ -124,6 +124,7 @@ def find_logged_step(lines: Iterable[Mapping[str, Any]], now: float) -> CurrentS
     for line in lines:
         message = LOG_PREFIX_PATTERN.sub("", line["message"].strip())
         age = max(0, round(now - line["timestamp"] / 1000))
+
         if message.startswith(PLAN_LOG_PREFIX):
             text, is_waiting = parse_first_step_from_log_line(message)
             previous = identity
@@ -136,6 +137,7 @@ def find_logged_step(lines: Iterable[Mapping[str, Any]], now: float) -> CurrentS
             current = replace(
                 current if current and current.step else CurrentStep(WAIT_STEP, "", age), waiting_for=reason
             )
+
     return current if current and current.step else None
 
 

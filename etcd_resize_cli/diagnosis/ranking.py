@@ -52,16 +52,20 @@ def diagnose_problems(situation: Situation) -> list[Finding]:
             _check_actions(replace(finding, severity=severity), situation)
             for finding in check_stack_status(situation)
         ]
+
     findings = list(_run_checks(situation))
     if not situation.is_healthy and all(finding.severity < Severity.PROBLEM for finding in findings):
         # No check has recognized what the health function reports, so its own words have to explain the verdict.
         findings += map(Finding.from_problem, situation.lasting_problems)
+
     if dead_end := find_dead_end(situation):
         others = (replace(finding, actions=()) for finding in findings if finding.kind != dead_end.kind)
         # With an expired CA, the other findings are its symptoms, and their remedies would contradict the way out.
         return [dead_end] if dead_end.kind == "ca-expired" else [dead_end, *others]
+
     findings += stack.check_alarms(situation, has_other_findings=bool(findings))
     findings += _run_configuration_checks(situation)
+
     if quorum.explain_why_repair_should_wait(situation):
         # A missing rule can be the very cause that has to be removed first.
         causes = [*divergence.check_diverged_members(situation), *network.check_cluster_rules(situation)]
@@ -90,6 +94,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     yield from _run_member_check(divergence.check_choice_of_data, situation)
     if has_report:
         yield from _check_availability(situation)
+
     resource_findings = list(map(Finding.from_problem, situation.resource_problems))
     yield from (finding for finding in resource_findings if finding.kind != "obsolete-dns")
     yield from database.check_deleted_files(situation)
@@ -98,11 +103,13 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
         yield from network.check_client_rules(situation)
     if not has_report:
         yield from check_stack_status(situation)
+
     for problem in situation.report.select_problems("downgrade"):
         yield Finding.from_problem(problem, Severity.WARNING)
     yield from database.check_corruption(situation)
     yield from database.check_database_space(situation)
     yield from stack.check_tags_and_schedules(situation)
+
     if has_report:
         yield from _run_member_check(members.check_foreign_members, situation)
         for problem in situation.zone_problems:
@@ -113,6 +120,7 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     if situation.outdated_role:
         yield Finding.from_problem(situation.outdated_role, Severity.WARNING)
     yield from filter(None, [situation.missing_grant])
+
     yield from _run_member_check(members.check_incomplete_rollback, situation)
     yield from members.check_join_obstacles(situation)
     replacements = _run_member_check(members.check_members_to_replace, situation)
@@ -122,10 +130,12 @@ def _run_checks(situation: Situation) -> Iterator[Finding]:
     if not situation.is_healthy:
         yield from network.check_client_rules(situation)
     yield from _run_member_check(members.check_slow_members, situation)
+
     yield from load.check_memory_kills(situation)
     yield from load.check_open_files(situation)
     yield from _run_member_check(members.check_leftover_members, situation)
     yield from filter(None, [ownership.find_disowned_cluster(situation)])
+
     yield from _convert_remaining_problems(situation)
     yield from stack.check_instance_types(situation)
     yield from stack.check_orphaned_instances(situation)
@@ -185,6 +195,7 @@ def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
             continue  # The command's own comparison of the records has reported this.
         if jobs.promises_failed_healing(problem, situation):
             continue
+
         severity = Severity.NOTICE if problem.kind in NOTICE_KINDS else Severity.WARNING
         finding = replace(
             Finding.from_problem(problem, Severity.PROBLEM if problem in problems else severity),
@@ -192,6 +203,7 @@ def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
                 member.name for member in situation.assessment.members if member.id == problem.member
             ),
         )
+
         if problem.kind == "size":
             finding = replace(finding, actions=(members.suggest_reconciliation(situation),))
         elif problem.kind == "memory":
@@ -201,6 +213,7 @@ def _convert_remaining_problems(situation: Situation) -> Iterator[Finding]:
             voter.is_responding for voter in situation.assessment.voters
         ):
             finding = replace(finding, obstacle="the functions must reach the members to send them the list")
+
         if situation.locks_out_new_clients and any(isinstance(action, Replace) for action in finding.actions):
             finding = replace(finding, obstacle=LOCKOUT_OBSTACLE)
         yield finding

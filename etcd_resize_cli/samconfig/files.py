@@ -191,8 +191,10 @@ class _TextLoader(yaml.SafeLoader):
         nodes_before = self._nodes
         characters_before = self._characters
         node = super().compose_node(parent, index)
+
         if is_alias and node not in self._sizes:
             raise ValueError("an alias is a part of its own value")
+
         text = node.value if isinstance(node, yaml.ScalarNode) else ""
         nodes, characters = self._sizes[node] if is_alias else (1, len(text))
         self._nodes += nodes
@@ -202,6 +204,7 @@ class _TextLoader(yaml.SafeLoader):
                 f"with its aliases expanded, it has more than {MAX_YAML_NODES:,} names and values, or"
                 f" {MAX_FILE_BYTES:,} characters: choose a smaller file"
             )
+
         self._sizes[node] = self._nodes - nodes_before, self._characters - characters_before
         return node
 

@@ -75,12 +75,14 @@ def resolve_global_options(options: GlobalOptions, *, needs_stack: bool) -> Glob
     """Complete the options with the stack, region and profile of the chosen environment. Options take precedence."""
     if (environment := read_chosen_environment(options)) is None:
         return options
+
     resolved = replace(
         options,
         stack=options.stack or environment.get_text("stack_name") or options.stack,
         region=options.region or environment.get_text("region"),
         profile=options.profile or environment.get_text("profile"),
     )
+
     if needs_stack and not resolved.stack:
         raise CommandError(
             f"there is no {environment.describe_location('stack_name')}: add it there, or add --stack."
@@ -117,6 +119,7 @@ def describe_other_targets(options: GlobalOptions, stack: str, region: str) -> s
     """
     if options.chooses_environment:
         return _describe_ignored_region_variable(options)
+
     try:
         named = [entry for entry in _read_default_file() if entry.get_text("stack_name")]
         others = [
@@ -131,6 +134,7 @@ def describe_other_targets(options: GlobalOptions, stack: str, region: str) -> s
         choices = ", ".join(map(_describe_choice, others))
     except CommandError as error:
         return f"Note: {error}. This command does not need the file, and acts on the stack {stack}."
+
     if not others:
         return ""
     return (
@@ -152,11 +156,13 @@ def _describe_unsafe_settings(options: GlobalOptions, stack: str, region: str) -
                         f"Warning: {environment.describe_location(key)} disables the rollback, so a failed sam deploy"
                         " would leave the cluster half changed. Remove that setting."
                     )
+
             if environment.parse_setting("express", values.parse_flag):
                 yield (
                     f"Warning: {environment.describe_location('express')} makes CloudFormation continue before a"
                     " resource is ready, which the stack has not been tested with. Remove that setting."
                 )
+
             if _pins_automatic_parameter(environment):
                 yield (
                     f"Warning: {environment.describe_location(OVERRIDES_KEY)} pins {AUTOMATIC_REPLACEMENT_PARAMETER},"

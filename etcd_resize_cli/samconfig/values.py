@@ -62,10 +62,12 @@ def parse_overrides(setting: object, include_file: Callable[[str], Mapping[str, 
             parameters |= include_file(text.removeprefix(FILE_SCHEME))
         else:
             parameters.update(_split_overrides(text))
+
         if len(parameters) > MAX_PARAMETERS:
             raise ValueError(
                 f"it has more than {MAX_PARAMETERS:,} parameters: keep only those of the template"
             )
+
     # Like sam, this removes another pair of quotes for each level of inclusion.
     return {_unquote(name): _unquote(value) for name, value in parameters.items()}
 
@@ -167,6 +169,7 @@ def _split_overrides(text: str) -> Iterator[tuple[str, str]]:
     is_long_form = bool(_LONG_FORM_START_PATTERN.search(text))
     rest = f" {text.strip()}"
     name = ""
+
     while match := (_LONG_FORM_PATTERN if is_long_form else _SHORT_FORM_PATTERN).match(rest):
         rest = rest[match.end() :]
         name = match["name"]
@@ -179,6 +182,7 @@ def _split_overrides(text: str) -> Iterator[tuple[str, str]]:
                 f"sam would take the next parameter for a part of {name}: separate them with a space"
             )
         yield name, match["value"]
+
     if empty := re.match(r"\s+((?:ParameterKey=\w+,)?\w+)=(?:\s|$)", rest):
         raise ValueError(f'sam would ignore {empty[1]}=, which has no value: write {empty[1]}=""')
     if rest and is_long_form:

@@ -106,6 +106,7 @@ def describe_shared_uploads(saved: Environment, environments: Iterable[Environme
         other = _merge_sections(environment)
         if not other.get("s3_bucket"):
             continue
+
         if not other.get("s3_prefix"):
             command = format_command("etcd-resize", "samconfig", "--save", "--config-env", environment.name)
             yield (
@@ -134,9 +135,11 @@ def describe_kept_settings(environment: Environment, settings: Settings) -> Iter
         "tags": lambda setting: _format_pairs(values.parse_tags(setting)),
         **dict.fromkeys(("role_arn", "s3_bucket", "notification_arns"), values.parse_words),
     }
+
     for key, parse in parsers.items():
         if key not in settings or key not in _merge_sections(environment):
             continue
+
         try:
             kept = environment.parse_setting(key, parse)
         except CommandError as error:
@@ -162,6 +165,7 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
     """
     path = file.resolve()
     content = path.read_bytes() if path.exists() else b""
+
     if content.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         raise CommandError(
             f"{file} begins with a byte order mark, which sam cannot read: save it as UTF-8 without a BOM"
@@ -170,6 +174,7 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
         raise CommandError(
             f"{file} is read-only: make it writable, or leave out --save, and copy the settings"
         )
+
     try:
         text = content.decode().replace("\r\n", "\n")
         if OVERRIDES_KEY in changes:
@@ -178,6 +183,7 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
             text = _add_settings(text, name, section, settings)
     except (TOMLKitError, ValueError) as error:
         raise CommandError(f"cannot edit {file}: {error}. Leave out --save, and copy the settings") from error
+
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         temporary.write_text(text, encoding="utf-8", newline="\r\n" if b"\r\n" in content else "\n")
@@ -213,10 +219,12 @@ def _add_settings(text: str, name: str, section: str, settings: Settings) -> str
     expected = tomllib.loads(text)
     for root in (document, expected):
         root.setdefault("version", FORMAT_VERSION)
+
     if not isinstance(expected.get(name, {}), dict):
         raise ValueError(f"{name} is a setting, and not an environment")  # noqa: TRY004 - it is input
     is_new_table = "parameters" not in expected.get(name, {}).get(section, {})
     expected.setdefault(name, {}).setdefault(section, {}).setdefault("parameters", {}).update(settings)
+
     # tomlkit would put a new table behind those of the same environment, and so below the comment of the next table.
     appendix = tomlkit.document()
     table: Any = appendix if is_new_table else document
@@ -225,9 +233,11 @@ def _add_settings(text: str, name: str, section: str, settings: Settings) -> str
             table[key] = tomlkit.table(is_super_table=key != "parameters")
         table = table[key]
     _insert_after_last_key(table, settings)
+
     result = tomlkit.dumps(document)
     if is_new_table:
         result = result.removesuffix("\n") + "\n\n" + tomlkit.dumps(appendix)
+
     if tomllib.loads(result) != expected:
         raise ValueError(f"the environment {name} has a layout to which no setting can be added")
     return result

@@ -49,6 +49,7 @@ def plan_move(layout: Layout, members: Sequence[str], zone_name_or_id: str) -> M
         raise CommandError(
             f"there is no member {', '.join(unknown)}: the members are {', '.join(layout.member_names)}"
         )
+
     targets = layout.choose_subnets(names, zone)
     sources = {name: layout.get_subnet(name).zone for name in names}
     lines = [
@@ -57,9 +58,11 @@ def plan_move(layout: Layout, members: Sequence[str], zone_name_or_id: str) -> M
         else f"{name} moves to {zone} ({targets[name].id})."
         for name in names
     ]
+
     zones = [zone if name in names else layout.get_subnet(name).zone for name in layout.member_names]
     if has_critical_zone(zones):
         lines.append(f"Afterwards, the loss of {find_critical_zone(zones)} would cost the quorum.")
+
     is_leaving_failed_zone = any(source in layout.network.impaired_zones for source in sources.values())
     return Move(
         layout.build_parameters(targets),
@@ -89,6 +92,7 @@ def prepare_move(
         {"ClusterSize": requested["ClusterSize"]} if "ClusterSize" in requested else {},
         release_template.get_allowed_values(),
     )
+
     layout = survey.describe_layout(account, stack, requested)
     move = plan_move(layout, members, zone)
     if not dry_run and _is_replacing_automatically(account, stack, members or layout.member_names):
@@ -96,6 +100,7 @@ def prepare_move(
             "No member has been moved. When the rollback has ended, run this command again."
         ):
             stack = _cancel_update_and_wait(account, stack, console)
+
     changes = {name: value for name, value in move.parameters.items() if name not in requested}
     return stack, replace(move, parameters=changes)
 

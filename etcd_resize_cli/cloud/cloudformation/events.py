@@ -110,6 +110,7 @@ def format_event(event: StackEvent, cluster: str, *, is_rolling_back: bool = Fal
     status = event["ResourceStatus"]
     resource_type = event["ResourceType"]
     physical_id = event["PhysicalResourceId"]
+
     if list(filter_root_cause_failure_events([event])):
         return f"{event['LogicalResourceId']} failed: {extract_error_message(event)}"
     if physical_id == event["StackId"]:
@@ -120,6 +121,7 @@ def format_event(event: StackEvent, cluster: str, *, is_rolling_back: bool = Fal
         and status in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
     ):
         return "the settings are valid"
+
     if resource_type == "AWS::EC2::Instance" and physical_id:
         number = MEMBER_STACK_NAME_PATTERN.search(event["StackName"])
         member = f"{cluster}-{number[1]}" if number else event["StackName"]

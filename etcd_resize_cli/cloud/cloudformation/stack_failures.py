@@ -117,11 +117,13 @@ def _collect_failures(
                 event for event in iter_stack_events(cloudformation, child) if event["Timestamp"] >= since
             ]
             nested_failures = _collect_failures(cloudformation, child_events, since)
+
         own_failure = StackFailure(
             event["Timestamp"], event["StackName"], event["LogicalResourceId"], extract_error_message(event)
         )
         for failure in nested_failures or [own_failure]:
             by_message.setdefault(REQUEST_ID_PATTERN.sub("", failure.message), failure)
+
     failures = list(by_message.values())
     return [
         failure for failure in failures if not CANCELLED_NESTED_STACK_PATTERN.match(failure.message)
@@ -137,10 +139,12 @@ def find_validation_failures(cloudformation: Any, stack: str, change_set: str = 
     query = {"StackName": stack, "Filters": {"FailedEvents": True}}
     if change_set:
         query["ChangeSetName"] = change_set
+
     try:
         operations = cloudformation.describe_events(**query).get("OperationEvents", [])
     except (BotoCoreError, ClientError):
         return []  # The user may lack permission for this call, and some regions do not support it.
+
     refused = [
         operation
         for operation in operations

@@ -39,6 +39,7 @@ class DerivedOutputs(Mapping[str, str]):
         self._fetch_template = fetch_template
         self._values: dict[str, str] = {}
         """The values that were found. The others are looked up again, because a repair may restore the state."""
+
         self._lookups: dict[str, Callable[[], str]] = {}
         if parameters.has_size:
             self._lookups = {

@@ -146,6 +146,7 @@ class Stack:
                 f"the stack {self.name} has no output {name}, and is in {self.status}. If it runs an earlier"
                 " release, run etcd-resize deploy first"
             )
+
         return self.outputs[name]
 
 
@@ -248,6 +249,7 @@ def _parse_stack_description(account: Account, description: Mapping[str, Any]) -
     stack_id = description["StackId"]
     status = StackStatus(description["StackStatus"])
     parameters = StackParameters(parse_stack_parameters(description))
+
     outputs: Mapping[str, str] = {
         output["OutputKey"]: output.get("OutputValue", "") for output in description.get("Outputs", [])
     }
@@ -255,6 +257,7 @@ def _parse_stack_description(account: Account, description: Mapping[str, Any]) -
         outputs = DerivedOutputs(
             account, stack_id, parameters, partial(fetch_processed_template, account, stack_id)
         )
+
     return Stack(
         description["StackName"],
         stack_id,
@@ -321,6 +324,7 @@ def describe_missing_stack(account: Account, name: str) -> str:
             if names
             else "This region has no other cluster"
         )
+
     return (
         f"there is no stack {name} in {account.region}. {alternatives}. If the cluster is in another region, add"
         " --region. To find it, run etcd-resize list --all-regions"

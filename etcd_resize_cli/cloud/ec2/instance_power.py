@@ -45,11 +45,13 @@ def stop_and_start_instance(account: Account, instance: str, user_data: bytes | 
         if not code:
             start_instance(account, instance)
             raise
+
         # The stop may have begun despite the error. EC2 also accepts the start of an instance that has never
         # stopped, so this start must not erase the record of the failed stop.
         with suppress(ClientError):
             _request_start(account, instance)
         raise CommandError(f"EC2 could not restart {instance} ({code}). {ZONE_FAILURE_ADVICE}") from error
+
     try:
         start_instance(account, instance)
     except ClientError as error:
@@ -95,6 +97,7 @@ def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
     ):
         yield
         return
+
     set_stop_protection(ec2, instance, is_enabled=False)
     try:
         yield

@@ -65,6 +65,7 @@ class StepReader:
             (event["timestamp"], event["message"])
             for event in fetch_log_events(self._account, stack, "resize", since, **query)
         ]
+
         steps = []
         for milliseconds, message in lines:
             if (milliseconds, message) in self._seen_lines:
@@ -85,9 +86,11 @@ class StepReader:
             self.wait_reason = strip_member_ids(message.partition(WAIT_LOG_PREFIX)[2].strip())
         else:
             return ""
+
         is_due = self.wait_reason != self._returned_wait and milliseconds >= self._next_wait_at
         if not (self._includes_waits and is_due):
             return ""
+
         self._returned_wait = self.wait_reason
         self._next_wait_at = milliseconds + WAIT_LINE_INTERVAL_MILLISECONDS
         return WAIT_LOG_PREFIX + self.wait_reason

@@ -54,6 +54,7 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
             "stack",
             "etcd-resize deploy",
         ) from missing
+
     payload = json.loads(response["Payload"].read())
     if "FunctionError" in response:
         text = payload.get("errorMessage", payload)
@@ -65,6 +66,7 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
             raise CommandError(f"{function} failed: {text}", "unbuilt")
         error_type = FunctionTimeoutError if payload.get("errorType") == "Sandbox.Timedout" else CommandError
         raise error_type(f"{function} failed: {text}", command=f"etcd-resize logs {name}")
+
     return dict(payload)
 
 
@@ -101,9 +103,11 @@ def send_request(account: Account, stack: Stack, request: FunctionOperation[Resp
         if is_outage_error(error) and not (is_read or isinstance(error, UNSENT_REQUEST_ERRORS)):
             error.add_note(LOST_RESPONSE_NOTE)
         raise
+
     for key in request.refusal_keys:
         if key in response:
             raise CommandError(response[key])
+
     try:
         return request.deserialize_response(response)
     except errors.MalformedRecord as error:

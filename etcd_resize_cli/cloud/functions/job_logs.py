@@ -76,6 +76,7 @@ def _fetch_last_failure(account: Account, stack: Stack, job: Job) -> JobFailure 
             for line in lines
             if (event := parse_job_event(line["message"])) and event.job == job
         ]
+
         if failure := find_last_failure(events, now):
             return failure
         if since == stack.created_at or any(event.outcome == "succeeded" for _, event in events):

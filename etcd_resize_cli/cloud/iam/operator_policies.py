@@ -86,6 +86,7 @@ def _combine_statements_across_services(statements: list[Statement]) -> list[Sta
             target.update({key: [*target[key], *statement[key]] for key in ("Action", "Resource")})
         else:
             combined.append(dict(statement))
+
     return [*combined, *separate]
 
 
@@ -110,6 +111,7 @@ def _confine_grant(grant: Grant, reach: RoleReach) -> Grant:
         **dict.fromkeys((permissions.UPLOAD_BUCKET, *permissions.UPLOADED_FILES), uploads),
     }
     resources = (replacements.get(resource, resource) for resource in grant.resources)
+
     condition = dict(grant.condition)
     if "kms:EnableKey" in grant.actions.split():
         condition["StringEquals"] = {f"aws:ResourceTag/{PREFIX_TAG}": reach.prefix}
@@ -117,6 +119,7 @@ def _confine_grant(grant: Grant, reach: RoleReach) -> Grant:
         condition["ForAllValues:StringLike"] = {
             "route53:ChangeResourceRecordSetsNormalizedRecordNames": reach.list_record_name_patterns()
         }
+
     return replace(grant, resources=tuple(filter(None, resources)), condition=condition)
 
 
@@ -142,6 +145,7 @@ def _merge_grants(grants: Iterable[Grant], prefix: str) -> list[Statement]:
             resources_by_permission.setdefault((action, json.dumps(grant.condition)), set()).update(
                 grant.resources
             )
+
     statements: dict[tuple[str, ...], Statement] = {}
     for (action, condition), resources in sorted(resources_by_permission.items()):
         if f"{permissions.FUNCTION}-*" in resources:
@@ -150,6 +154,7 @@ def _merge_grants(grants: Iterable[Grant], prefix: str) -> list[Statement]:
         if condition != "{}":
             statement["Condition"] = json.loads(condition)
         statements.setdefault((condition, *sorted(resources)), statement)["Action"].append(action)
+
     return [_insert_prefix(statement, prefix) for statement in statements.values()]
 
 

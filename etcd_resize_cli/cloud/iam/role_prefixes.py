@@ -42,6 +42,7 @@ def find_prefix_error(prefix: str, other_prefixes: Iterable[str] = ()) -> str:
             f"the prefix {prefix} has more than {MAX_PREFIX_LENGTH} characters, so CloudFormation could cut it off in"
             " the names that it generates: choose a shorter one"
         )
+
     owners = {**RESERVED_PREFIXES, **dict.fromkeys(other_prefixes, "the stacks of another service role")}
     for other, owner in owners.items():
         if prefix.startswith(other) or other.startswith(prefix):
@@ -97,12 +98,15 @@ class RoleReach:
             location = value.removeprefix(scheme)
             if location and value.startswith(scheme) and not _matches_any(location, objects):
                 yield name, "Buckets", parse_s3_uri(location).bucket
+
         if (bucket := parameters.snapshot_copy_bucket) and bucket not in self.named.get("CopyBuckets", ()):
             yield "SnapshotCopyBucket", "CopyBuckets", bucket
+
         secret = parameters.etcd_password_secret.partition(":SecretString:")[0]
         secret = match["name"] if (match := SECRET_ARN_PATTERN.fullmatch(secret)) else secret
         if secret and not _matches_any(secret, [f"{self.prefix}*", *self.named.get("Secrets", ())]):
             yield "EtcdPasswordSecret", "Secrets", secret
+
         domain = parameters.domain.lower().rstrip(".")
         if domain not in {"", "off"} and not _matches_any(domain, self.list_record_name_patterns()):
             yield "Domain", "Domains", domain

@@ -46,6 +46,7 @@ class DomainRecords:
         """
         if report.recovering:
             return RecordChanges()
+
         names = [member.name for member in self.members]
         if not (report.has_quorum and report.members):
             addresses = {member.address for member in self.members if member.name not in report.abandoned}
@@ -54,6 +55,7 @@ class DomainRecords:
             return replace(
                 plan_record_changes(self.members, self.records, addresses, names, tls=self.tls), obsolete=()
             )
+
         voters = {member.address for member in report.members if not member.learner}
         members = merge_member_names((*self._list_leftovers(voters), *report.dns_names), self.members)
         return plan_record_changes(

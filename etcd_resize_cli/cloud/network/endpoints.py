@@ -30,6 +30,7 @@ def describe_address_endpoints(endpoints: str, domain: str) -> str:
     addresses = [host for host in hosts if is_ip_address(host)]
     if not addresses:
         return ""
+
     if not domain:
         remedy = "To get DNS names, set the stack's parameter Domain"
     elif len(addresses) < len(hosts):

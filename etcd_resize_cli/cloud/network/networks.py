@@ -45,6 +45,7 @@ def choose_network_parameters(
     network = _describe_and_validate_vpc(account, vpc)
     vpc_filter = [{"Name": "vpc-id", "Values": [network["VpcId"]]}]
     owner = network["OwnerId"]
+
     extra_parameters: dict[str, str] = {"InstanceType": instance_type} if instance_type else {}
     if is_shared_vpc := bool(vpc) and owner != account.account_id:
         notes.append(
@@ -59,6 +60,7 @@ def choose_network_parameters(
         extra_parameters["Domain"] = "off"
     elif vpc:  # A default VPC has DNS enabled.
         _require_vpc_dns(account, network["VpcId"])
+
     effective_type = instance_type or DEFAULT_INSTANCE_TYPE
     zones = _list_zones_offering_type(account, effective_type)
     subnets_in_zones = ec2.describe_subnets(
@@ -66,6 +68,7 @@ def choose_network_parameters(
     )["Subnets"]
     tables = ec2.describe_route_tables(Filters=vpc_filter)["RouteTables"]
     subnets = choose_subnets(subnets_in_zones, tables)
+
     subnet_requirement = (
         f"a subnet with IPv4 and {MIN_FREE_ADDRESSES} free addresses in one of the zones that have"
         f" {effective_type} ({', '.join(zones)})"
@@ -79,6 +82,7 @@ def choose_network_parameters(
             "the members are not in three zones, so the failure of one can stop the cluster. For another zone, create "
             + subnet_requirement
         )
+
     values = {"VpcId": network["VpcId"], "SubnetIds": ",".join(subnets)}
     if not is_shared_vpc:
         endpoints = ec2.describe_vpc_endpoints(Filters=vpc_filter)["VpcEndpoints"]
@@ -137,6 +141,7 @@ def choose_subnets(subnets: Iterable[Ec2Description], tables: Sequence[Ec2Descri
         and not subnet.get("OutpostArn")
         and subnet["AvailableIpAddressCount"] >= MIN_FREE_ADDRESSES
     ]
+
     best: dict[str, tuple[bool, str]] = {}
     for subnet in sorted(usable, key=lambda subnet: (subnet["AvailabilityZoneId"], subnet["SubnetId"])):
         candidate = (
@@ -145,6 +150,7 @@ def choose_subnets(subnets: Iterable[Ec2Description], tables: Sequence[Ec2Descri
         )
         zone = subnet["AvailabilityZoneId"]
         best[zone] = min(best.get(zone, candidate), candidate, key=lambda group: group[0])
+
     return [subnet for _, subnet in list(best.values())[:ZONE_COUNT]]
 
 

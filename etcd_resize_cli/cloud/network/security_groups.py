@@ -45,6 +45,7 @@ def audit_rules(
     groups = {physical_ids[name]: name for name in (MEMBER_GROUP, FUNCTION_GROUP) if name in physical_ids}
     if not groups:
         return RuleAudit()
+
     evaluator = TemplateEvaluator(template, {**stack.parameters, **physical_ids, "AWS::NoValue": ""})
     try:
         required = list_required_rules(evaluator, groups)
@@ -53,6 +54,7 @@ def audit_rules(
         if isinstance(error, BotoCoreError | ClientError):
             denials.record_failure("check the rules of the security groups", error)
         return RuleAudit()
+
     # The addresses of a peer matter only if the rules do not allow it wherever it is.
     anywhere = {str(rule.peer): [ALL_ADDRESSES] for rule in required}
     suspects = [
@@ -65,6 +67,7 @@ def audit_rules(
     missing = tuple(
         rule for rule in suspects if is_rule_missing(rule, actual[rule.group, rule.direction], ranges)
     )
+
     member_group = physical_ids.get(MEMBER_GROUP, "")
     inbound = actual.get((member_group, "ingress"))
     admits_no_client = inbound is not None and not may_admit_clients([*required, *inbound], groups)

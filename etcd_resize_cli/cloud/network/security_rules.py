@@ -77,6 +77,7 @@ def list_required_rules(template: TemplateEvaluator, groups: Mapping[str, str]) 
             inbound.append(
                 Rule(rule["GroupId"], "ingress", _parse_tcp_ports(rule), peer, groups.get(source, ""))
             )
+
     return [
         *inbound,
         *(

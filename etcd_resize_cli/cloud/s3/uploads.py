@@ -73,6 +73,7 @@ def ensure_upload_bucket(account: Account, echo: Callable[[str], None], role_pre
     """
     s3 = account.client("s3")
     name = format_upload_bucket_name(account.account_id, account.region, role_prefix)
+
     try:
         s3.head_bucket(Bucket=name, ExpectedBucketOwner=account.account_id)
     except ClientError as error:
@@ -84,6 +85,7 @@ def ensure_upload_bucket(account: Account, echo: Callable[[str], None], role_pre
             Bucket=name, **({} if account.region == "us-east-1" else {"CreateBucketConfiguration": location})
         )
         _require_tls(account, name, echo)
+
     return name
 
 
@@ -104,6 +106,7 @@ def _require_tls(account: Account, bucket: str, echo: Callable[[str], None]) -> 
         "Condition": {"Bool": {"aws:SecureTransport": "false"}},
     }
     policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+
     try:
         s3.put_bucket_policy(Bucket=bucket, Policy=policy, ExpectedBucketOwner=account.account_id)
     except (BotoCoreError, ClientError) as error:

@@ -112,6 +112,7 @@ class Account:
             )  # a throttled function has not run
             client.meta.events.register("needs-retry", _get_lambda_read_retry_delay)
             return enable_tcp_keepalive(client)
+
         config = OPTIONAL_CLIENT_CONFIG if service in OPTIONAL_SERVICES else RETRYING_CLIENT_CONFIG
         client = self._session.client(service, region_name=chosen_region, config=config)
         client.meta.events.register("needs-retry", outages.get_outage_retry_delay)
@@ -120,6 +121,7 @@ class Account:
             f"needs-retry.{client.meta.service_model.service_id.hyphenize()}",
             _limit_retries_with_expired_credentials,
         )
+
         if service == "logs":
             client.meta.events.register(
                 "before-send.cloudwatch-logs.FilterLogEvents", self.log_search_limiter.wait_for_turn

@@ -63,6 +63,7 @@ def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any
     # A server error means that AWS has denied a call of the service, as when Lambda starts a function.
     if error.get("Code") not in ACCESS_DENIED_CODES or is_outage_error(ClientError(parsed, model.name)):
         return
+
     message = sanitize_aws_message(error.get("Message") or "Access denied")
     if match := IAM_MESSAGE_PATTERN.search(message):
         action, resource = match.groups("")
@@ -70,6 +71,7 @@ def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any
         action = get_iam_action(model.service_model.service_name, model.name)
         resource = ""
         message = f"{message} (the call needs {action})"
+
     denial = Denial(describe_purpose(action, resource or context.get("s3_arn", "")), action)
     error["Message"] = message
     parsed[RESPONSE_KEY] = denial
@@ -128,6 +130,7 @@ def format_denial(error: BaseException) -> str:
     response = _get_response(error)
     if not (denial := response.get(RESPONSE_KEY)):
         return ""
+
     message = response["Error"]["Message"]
     advice = f"See {PAGE}"
     if SERVICE_CONTROL_POLICY_MESSAGE in message and denial.action == "s3:PutObject":
@@ -140,6 +143,7 @@ def format_denial(error: BaseException) -> str:
             "Your organization denies it, so no IAM policy can grant it. If the account is locked to one region, add"
             " --region with that region. Otherwise, show this message to the organization's administrator."
         )
+
     return (
         f"cannot {denial.purpose} without the permission {denial.action}. {advice}\nAWS responded: {message}"
     )
@@ -151,11 +155,13 @@ def warn_about_skipped_steps() -> None:
         if error is not None:
             _failures[purpose] = None
             print(f"Skipped: cannot {purpose}, so the result is unknown: {error}", file=sys.stderr)
+
     actions_by_purpose: dict[str, list[str]] = {}
     for denial, is_reported in sorted(_is_reported.copy().items()):
         if not is_reported:
             _is_reported[denial] = True
             actions_by_purpose.setdefault(denial.purpose, []).append(denial.action)
+
     for purpose, actions in actions_by_purpose.items():
         permissions = f"permission{'s' if actions[1:] else ''} {', '.join(actions)}"
         print(f"Skipped: cannot {purpose} without the {permissions}.", file=sys.stderr)

@@ -65,6 +65,7 @@ def check_corruption(situation: Situation) -> Iterator[Finding]:
             comparison = ExternalCommand(format_hash_comparison_command(voter.endpoint for voter in voters))
             yield Finding("corrupt", text, remedy, (comparison,), Severity.OUTAGE)
             continue
+
         members = [member for member in situation.assessment.members if member.id == member_id]
         text = (
             f"the data of {members[0].name} differ from those of the others"
@@ -89,10 +90,12 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
     used = max((member.quota_used for member in report.members), default=0.0)
     if not is_full and used < NEARLY_FULL_FRACTION:
         return
+
     text = f"the database has reached {used:.0%} of its quota. At 100%, clients cannot write"
     if is_full:
         text = "alarm NOSPACE: the database is full, so clients can only read and delete"
     finding = Finding("no-space", text, severity=Severity.OUTAGE if is_full else Severity.WARNING)
+
     own_addresses = {managed.address for managed in report.managed}
     quota = _get_smallest_own_quota(report)
     foreign_names = [
@@ -104,6 +107,7 @@ def check_database_space(situation: Situation) -> Iterator[Finding]:
     is_deadlocked = is_full and any(
         voter.condition == Condition.LOST for voter in situation.assessment.voters
     )
+
     if can_defragment_free_enough_space(report) and not is_deadlocked:
         action = REPAIR if is_full else DEFRAGMENT
         yield replace(finding, actions=(action,), obstacle=find_obstacle(DEFRAGMENT, situation))
@@ -145,8 +149,10 @@ def check_database_fits_memory(situation: Situation) -> Iterator[Finding]:
             names.append(member.name)
             capacities.append(capacity)
             descriptions.append(f"about {capacity / MIB:,.0f} MiB on {instance_type}")
+
     if not names:
         return
+
     in_use = max(member.db_in_use for member in situation.report.members)
     finding = Finding(
         "memory",
@@ -155,6 +161,7 @@ def check_database_fits_memory(situation: Situation) -> Iterator[Finding]:
         severity=Severity.WARNING,
         members=tuple(names),
     )
+
     live = situation.report.live_data
     history_finding = load.attribute_to_history(finding, situation)
     if history_finding and live and live.estimated_bytes <= min(capacities):
@@ -173,9 +180,11 @@ def _advise_more_memory(finding: Finding, situation: Situation, bytes_in_use: in
     )
     if not report.live_data:
         remedy = f"{load.UNMEASURED_HISTORY_REMEDY}. Otherwise, {remedy}"
+
     new_type = sizing.find_instance_type_for_database(parameters.instance_type, bytes_in_use)
     if not new_type:
         return replace(finding, remedy=remedy)
+
     quota = _get_smallest_own_quota(report)
     # The smallest quota limits the whole cluster, so raising it helps only if the stack manages all members.
     owns_all_members = all(member.is_own for member in situation.assessment.members)
@@ -186,6 +195,7 @@ def _advise_more_memory(finding: Finding, situation: Situation, bytes_in_use: in
         remedy += ". A larger quota in the same update avoids a second replacement if the data keeps growing"
     else:
         action = Replace(parameters=sizing.suggest_room_for_growth(parameters, bytes_in_use))
+
     obstacle = LOCKOUT_OBSTACLE if situation.locks_out_new_clients else ""
     return replace(finding, remedy=remedy, actions=(action,), obstacle=obstacle)
 

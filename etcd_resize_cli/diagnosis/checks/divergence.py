@@ -27,6 +27,7 @@ def check_choice_of_data(situation: Situation) -> Iterator[Finding]:
     divergences = assessment.report.divergences or ()
     if not assessment.needs_choice_of_data:
         return
+
     names = tuple(divergence.member for divergence in divergences)
     is_one_cluster = len({divergence.cluster_id for divergence in divergences}) == 1 and all(
         member.divergence or member.condition == Condition.LOST for member in assessment.members
@@ -34,15 +35,18 @@ def check_choice_of_data(situation: Situation) -> Iterator[Finding]:
     text = "nothing shows which side has the right data, and the stack does not merge data"
     if is_one_cluster:
         text = "all members have moved to another cluster, which the stack can take over only by restoring its data"
+
     if not all(divergence.snapshot for divergence in divergences):
         yield Finding("split", text, "save the databases first", members=names)
         return
+
     newest_first = sorted(divergences, key=lambda divergence: -divergence.revision)
     restores = {divergence: Subcommand(("restore", divergence.snapshot)) for divergence in newest_first}
     severity = Severity.OUTAGE if assessment.quorum == Quorum.LOST else Severity.PROBLEM
     if is_one_cluster:
         yield Finding("split", text, "", (restores[newest_first[0]],), severity, names)
         return
+
     remedy = f"choose one side, and lose the writes that only the others have ({SPLIT_HELP})"
     silent = [
         member
@@ -52,6 +56,7 @@ def check_choice_of_data(situation: Situation) -> Iterator[Finding]:
     if silent and not assessment.report.has_quorum:
         remedy = f"first start {join_names(silent)}, whose data is not saved. Then {remedy}"
     yield Finding("split", text, remedy, (), severity, names)
+
     # The last snapshot of a restore has the highest revision, which need not be that of the working cluster.
     first_steps = (SNAPSHOT,) if assessment.report.has_quorum else ()
     for divergence, restore in restores.items():
@@ -61,6 +66,7 @@ def check_choice_of_data(situation: Situation) -> Iterator[Finding]:
             format_actions((*first_steps, restore), situation.options),
             members=(divergence.member,),
         )
+
     if assessment.report.has_quorum:
         command = format_actions([Replace(names)], situation.options)
         yield Finding(

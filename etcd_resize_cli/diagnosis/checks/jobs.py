@@ -56,6 +56,7 @@ def check_failed_jobs(situation: Situation) -> Iterator[Finding]:
             job, failure, situation.report
         ):
             continue
+
         advice = _ADVICE[job]
         logged_at = datetime.fromtimestamp(failure.logged_at, UTC)
         hours = int(failure.age_seconds // 3600) + 2

@@ -37,12 +37,14 @@ def attribute_to_history(finding: Finding, situation: Situation) -> Finding | No
     in_use = max(member.db_in_use for member in situation.report.members)
     if live is None or not is_filled_by_history(live, in_use):
         return None
+
     text = (
         f"{finding.text}. Most of it {'is' if live.is_complete else 'seems to be'} history of old revisions,"
         f" because the current keys need about {live.estimated_bytes / MIB:,.1f} of its {in_use / MIB:,.0f} MiB"
     )
     if not live.is_complete:
         text += f" (estimated from {live.measured_keys:,} of {live.keys:,} keys)"
+
     remedy = (
         "a compaction discards the history, but the same writes will fill the database again. First find their"
         f" prefix with etcd-resize status --by-prefix. Then reduce them, or {_suggest_shorter_retention(situation)}"
@@ -86,6 +88,7 @@ def defer_replacement_if_clients_leak(finding: Finding, situation: Situation) ->
             f"first remove the clients' excessive load. If that load is intended and steady, {add_memory}"
         )
         return replace(finding, remedy=remedy, actions=())
+
     suspects = [
         f"{member.name} has {describe_largest_load(load)}"
         for member in situation.assessment.members
@@ -93,6 +96,7 @@ def defer_replacement_if_clients_leak(finding: Finding, situation: Situation) ->
     ]
     if not suspects:
         return finding
+
     remedy = (
         f"{', '.join(suspects)}. If that number keeps growing, a client leaks them, and would fill a larger instance,"
         f" too (docs/incidents/overloaded-member.md). Otherwise, {add_memory}"

@@ -61,6 +61,7 @@ def check_causes(situation: Situation) -> Iterator[Finding]:
     off, or it waits for the leader.
     """
     yield from map(Finding.from_problem, situation.report.select_problems("partition"))
+
     explained = {
         *(
             instance.member
@@ -76,9 +77,11 @@ def check_causes(situation: Situation) -> Iterator[Finding]:
     }
     # While the stack changes, members start and stop without any fault.
     hidden_kinds = {"partition", "starting", "unknown"} if situation.is_changing else {"partition"}
+
     # A learner has the name of the member that it replaces. If that one is unhealthy, the cause may be its own.
     learners = {member.name for member in situation.assessment.members if member.role == Role.LEARNER}
     learners -= {voter.name for voter in situation.assessment.unhealthy_voters}
+
     names_by_cause = defaultdict(list)
     for cause in sorted(situation.report.causes, key=lambda cause: cause.member):
         if situation.is_changing and cause.member in learners:
@@ -87,6 +90,7 @@ def check_causes(situation: Situation) -> Iterator[Finding]:
                 yield Finding(cause.kind, text, cause.remedy, members=(cause.member,))
         elif cause.member not in explained and cause.kind not in hidden_kinds:
             names_by_cause[replace(cause, member="")].append(cause.member)
+
     for cause, names in names_by_cause.items():
         yield Finding(cause.kind, f"{', '.join(names)}: {cause.text}", cause.remedy, members=tuple(names))
 
@@ -122,16 +126,19 @@ def check_foreign_members(situation: Situation) -> Iterator[Finding]:
             continue
         if member.is_own or (member.is_serving and (member.role == Role.VOTER or situation.is_changing)):
             continue
+
         state = "is not healthy" if member.is_responding else "does not answer"
         remedy = f"start it again. If it is lost, run etcdctl member remove {member.id}"
         if member.is_serving:
             state = "is a learner"
             remedy = f"run etcdctl member promote {member.id}, or remove it"
+
         text = f"{member.name} ({member.id}) {state}, and the stack has not added it"
         if member.role == Role.VOTER and (needed := compute_quorum_size(size)) > compute_quorum_size(
             size - 1
         ):
             text += f". Because of it, a quorum needs {needed} members, and not {needed - 1}"
+
         finding = Finding("foreign", text, remedy, members=(member.name,))
         yield replace(finding, remedy="", actions=(REPAIR,)) if member in removable else finding
 
@@ -205,12 +212,14 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
             for member in situation.assessment.members
             if member.role == Role.ABSENT or (member.role == Role.LEARNER and member.is_serving)
         ]
+
     if situation.assessment.unsaved_members or situation.assessment.needs_choice_of_data:
         futile = [member for member in futile if not member.divergence]
     members = [member for member in futile if member.is_wanted]
     displaced = _list_displaced_names(situation)
     # A displaced member has a voting successor of the same name, which check_incomplete_rollback explains.
     members = [member for member in members if member.role != Role.ABSENT or member.name not in displaced]
+
     if members:
         # A slow member that keeps new ones from joining must go in the same update.
         slow = [
@@ -221,10 +230,12 @@ def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
         names = tuple(
             sorted({member.name for member in (*members, *slow) if member.is_wanted} | set(displaced))
         )
+
         killed = [member for member in members if member.cause and member.cause.kind == "out-of-memory"]
         action = Replace(names, sizing.suggest_larger_instance_type(situation.parameters) if killed else ())
         if not any(voter.is_wanted for voter in situation.assessment.voters):
             action = suggest_reconciliation(situation)
+
         text = ". ".join(map(_describe_failure, members))
         may_be_hidden = any(
             member.may_vote and not member.is_responding and not (member.has_known_cause or member.divergence)
@@ -259,6 +270,7 @@ def check_incomplete_rollback(situation: Situation) -> Iterator[Finding]:
     """
     if not (displaced := _list_displaced_names(situation)):
         return
+
     stranded = _list_stranded_voters(situation)
     versions = ", ".join(sorted({voter.reported.version for voter in stranded} - {""}))
     version_text = f" with etcd {versions}" if versions else ""
@@ -267,6 +279,7 @@ def check_incomplete_rollback(situation: Situation) -> Iterator[Finding]:
         f"an update has failed after it had replaced {', '.join(displaced)}, and the previous members have not"
         f" rejoined. The cluster keeps the new members{version_text} ({labels}), although the stack no longer has them"
     )
+
     remedy = (
         "do not terminate their instances, because they hold the data. Let another update replace them, and then run"
         f" {REPAIR_COMMAND} to delete their instances"
@@ -287,6 +300,7 @@ def check_leftover_members(situation: Situation) -> Iterator[Finding]:
         for member in situation.assessment.members
         if member.is_own and not member.is_wanted and member not in needed
     ]
+
     if leftovers and situation.report.members and not situation.is_changing:
         sentences = [
             f"{member.name} is no member, but the stored state still lists it"
@@ -339,6 +353,7 @@ def check_slow_members(situation: Situation) -> Iterator[Finding]:
     leader = situation.assessment.leader
     if not situation.report.has_quorum:
         return
+
     slow = [member for member in slowness.slow if not (slowness.successor and member == leader)]
     unproven = [member for member in slow if _may_be_sound(member, situation)]
     # The clients of an overloaded member would move on to its replacement.
@@ -349,6 +364,7 @@ def check_slow_members(situation: Situation) -> Iterator[Finding]:
         and member not in unproven
         and not describe_excessive_load(member.figures.client_load)
     )
+
     for member in slow:
         cause, remedy = describe_slowness(member)
         if member in unproven and not describe_excessive_load(member.figures.client_load):
@@ -357,6 +373,7 @@ def check_slow_members(situation: Situation) -> Iterator[Finding]:
         yield Finding(
             "slow", f"{member.name} responds too slowly, {cause}", remedy, actions, members=(member.name,)
         )
+
     if slowness.unexplained and leader:
         yield Finding(
             "slow",
@@ -386,12 +403,14 @@ def check_join_obstacles(situation: Situation) -> Iterator[Finding]:
     if problems := situation.report.select_problems("join"):
         yield from (Finding.from_problem(problem, Severity.WARNING) for problem in problems)
         return
+
     parameters = situation.parameters
     is_selected = parameters.etcd_version or parameters.etcd_release or parameters.etcd_image
     configured = parse_version(parameters.etcd_version if is_selected else situation.recorded_version)
     versions = {member.version for member in situation.report.members} - {""}
     lowest = min(versions, key=lambda version: parse_version(version) or (), default="")
     running = parse_version(lowest)
+
     if configured and running and running[:2] > configured[:2]:
         configured_text = ".".join(map(str, configured))
         text = (

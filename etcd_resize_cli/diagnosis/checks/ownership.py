@@ -49,6 +49,7 @@ def discard_view_of_other_cluster(report: HealthReport) -> HealthReport:
     """Return the report of a disowned cluster without what an old host has answered in its place."""
     if not report.members or _shows_own_members(report):
         return report
+
     text = (
         f"{report.members[0].address} answers in place of the stack's members, but belongs to another cluster"
     )
@@ -85,6 +86,7 @@ def find_disowned_cluster(situation: Situation) -> Finding | None:
     """Report a disowned cluster, with the command that takes it back, or that saves its data if it cannot work."""
     if not situation.is_disowned or situation.is_changing:
         return None
+
     text = (
         "the stack has ExistingEndpoints, although its cluster has no other members, so it refuses to repair or"
         " restore the cluster"
@@ -92,6 +94,7 @@ def find_disowned_cluster(situation: Situation) -> Finding | None:
     clear = "clear that parameter, also in the file from which you deploy"
     if situation.assessment.quorum == Quorum.PRESENT:
         return Finding("disowned", text, clear, (_TAKE_BACK,), Severity.WARNING)
+
     members = [member for member in situation.assessment.members if member.is_own]
     survivors = [member for member in members if member.condition != Condition.LOST]
     new_stack = build_new_stack_command(situation)
@@ -102,10 +105,12 @@ def find_disowned_cluster(situation: Situation) -> Finding | None:
     )
     fallback = f"create a new stack from a snapshot, and move the clients to it. {origin}"
     line = format_actions([new_stack], situation.options)
+
     if len(survivors) >= compute_quorum_size(len(members)):
         down = tuple(member.name for member in survivors if member.condition == Condition.DOWN)
         remedy = f"when the members have a quorum, {clear}. If they cannot form one, {fallback}. Run: {line}"
         return Finding("disowned", text, remedy, (Restart(down) if down else _TAKE_BACK,))
+
     text += ". That cannot be changed without a quorum, and too many members are lost"
     if situation.own_snapshot:
         return Finding("disowned", text, fallback, (new_stack,))

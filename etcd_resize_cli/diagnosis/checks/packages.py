@@ -17,12 +17,14 @@ def find_unbuilt_functions(situation: Situation) -> Finding | None:
     """
     if not (situation.report_error and situation.report_error.kind == "unbuilt") or situation.is_changing:
         return None
+
     text = (
         "the stack's functions were deployed without their packages, so they can neither take a snapshot nor replace"
         " a member. That does not stop etcd"
     )
     remedy = "deploy a build"
     actions = list[Action]([Subcommand(("deploy",))])
+
     if situation.status.way_out == WayOut.CONTINUE_ROLLBACK:
         stack = ("--stack-name", situation.name)
         skip = ("--resources-to-skip", *situation.failed_resources) if situation.failed_resources else ()
@@ -36,4 +38,5 @@ def find_unbuilt_functions(situation: Situation) -> Finding | None:
     elif blocker := next(check_stack_status(situation), None):
         remedy = "let the stack accept updates again, then deploy a build"
         actions = list(blocker.actions)
+
     return Finding("unbuilt", text, remedy, tuple(actions))

@@ -42,6 +42,7 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
     elif situation.report.recovering:
         text = "a repair or a restore has not finished, so the stack accepts no change"
         yield Finding("quorum", text, actions=(REPAIR,))
+
     if assessment.quorum == Quorum.PRESENT or is_split_without_majority(situation):
         return
     for leader in situation.slowness.slow:
@@ -50,6 +51,7 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
         )
         yield Finding("slow", text, "", (REPAIR,), Severity.OUTAGE, (leader.name,))
         return
+
     terminated = [instance.member for instance in situation.instances if instance.is_terminated]
     stopped = [
         f"{instance.member} ({instance.state})" for instance in situation.instances if instance.is_stopped
@@ -61,6 +63,7 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
         details += "".join(
             f". {text}" for text in explain_wait_for_quorum(assessment, situation.pending_start)
         )
+
     if assessment.quorum == Quorum.LOST:
         text = f"the cluster has no quorum, so clients cannot write{details}"
         yield Finding("quorum", text, "", (REPAIR,), Severity.OUTAGE)
@@ -68,6 +71,7 @@ def check_quorum(situation: Situation) -> Iterator[Finding]:
     if situation.pending_start:
         yield Finding("quorum", f"the stack's functions see no quorum{details}", actions=(REPAIR,))
         return
+
     silent = [voter for voter in assessment.voters if voter.may_vote and not voter.reported.has_answered]
     yield Finding(
         "quorum",
@@ -108,11 +112,13 @@ def explain_why_repair_should_wait(situation: Situation) -> str:
         return ""
     if is_split_without_majority(situation):
         return ""
+
     can_start_instance = any(voter.instance and voter.instance.is_stopped for voter in voters)
     if report.links and report.links.is_partitioned() and not can_start_instance:
         return "Enough members run and have their data, so the quorum returns as soon as they can reach each other"
     if situation.pending_start and not can_start_instance:
         return "Enough members run for a quorum, so wait until they have started"
+
     intact = [
         voter
         for voter in voters
@@ -133,6 +139,7 @@ def check_hidden_voters(situation: Situation) -> Iterator[Finding]:
     assessment = situation.assessment
     unseen = [voter for voter in assessment.voters if voter.condition == Condition.UNSEEN]
     responding = [voter for voter in assessment.voters if voter.is_responding]
+
     if (
         situation.report.has_quorum
         and unseen

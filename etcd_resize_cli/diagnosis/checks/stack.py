@@ -129,6 +129,7 @@ def check_alarms(situation: Situation, *, has_other_findings: bool) -> Iterator[
         remedy, actions = ALARM_REMEDIES.get(alarm, ("", ()))
         if alarm == MAINTENANCE_ERRORS_ALARM and age is not None and age < RECENT_SNAPSHOT_SECONDS:
             actions = ()
+
         is_resolved = situation.is_healthy and not (has_other_findings or remedy)
         text = (
             f"{alarm} fires, but its cause is over. It ends within minutes"

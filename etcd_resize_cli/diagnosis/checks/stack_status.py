@@ -93,6 +93,7 @@ def _lift_termination_protection(finding: Finding, situation: Situation) -> Find
             " guards that stack's other resources. etcd-resize delete says how to lift the protection and to restore it"
         )
         return replace(finding, remedy=remedy, actions=())
+
     actions = finding.actions
     if situation.status.way_out == WayOut.RECREATE:
         actions = (Subcommand(("deploy", "--termination-protection", "on")),)

@@ -94,6 +94,7 @@ class ClusterRow:
             if "unknown" in {self.health, self.quorum}
             else self.health
         )
+
         return (
             self.stack,
             self.region,
@@ -125,11 +126,13 @@ class Table:
             (*cells[:-1], "") if limit else cells
             for cells in (TABLE_HEADER, *(row.table_cells for row in rows))
         )
+
         longest_name = max(pending, key=len, default="")
         spare = (longest_name, self._longest_region, "", "create-failed", "3.6.99", "", "119 minutes", "")
         widths = [max(map(len, column)) for column in zip(TABLE_HEADER, spare, *lines, strict=True)][:-1]
         if limit and sum(widths) + 2 * (len(widths) - 1) > limit:
             return ["", *formatting.format_table([header, *lines])]
+
         if not self._widths:
             self._widths = widths
             lines = [header, *lines]
@@ -146,6 +149,7 @@ def print_clusters_and_check_all_healthy(
     regions = [account.region]
     if all_regions:
         regions = [region["RegionName"] for region in account.client("ec2").describe_regions()["Regions"]]
+
     rows: list[ClusterRow] = []
     region_errors: list[str] = []
     names: list[str] = []
@@ -156,6 +160,7 @@ def print_clusters_and_check_all_healthy(
         rows += batch
         if batch and not as_json:
             print(*table.render_rows(batch, names), sep="\n")
+
     if as_json:
         print(json.dumps(list(map(to_dict, sorted(rows))), indent=2))
     elif not rows and not region_errors:
@@ -163,6 +168,7 @@ def print_clusters_and_check_all_healthy(
     elif get_terminal_width(sys.stdout):
         for command in (row.next for row in rows if row.next):
             print(f"Next: {command}")
+
     for message in region_errors:
         print(message, file=sys.stderr)
     return not region_errors and all(row.health == HEALTHY for row in rows)
@@ -199,6 +205,7 @@ def _query_clusters_and_yield_row_batches(
                 denials.dismiss(error)
                 region_errors.append(f"cannot list the stacks of {region}: {error}")
                 return ()
+
             names.extend(stack.name for stack in candidates)
             regional_options = replace(options, region=region) if all_regions else options
             return [

@@ -20,6 +20,7 @@ def build_status_document(stack: str, verdict: ClusterVerdict) -> dict[str, Any]
     report = verdict.situation.report
     problems = [*_list_released_problems(situation), *map(str, verdict.problems)]
     warnings = [*_list_released_warnings(situation), *map(str, verdict.warnings)]
+
     document: dict[str, Any] = {}
     if report.state:
         zones = {instance.address: instance.zone for instance in situation.displayed_instances}
@@ -29,6 +30,7 @@ def build_status_document(stack: str, verdict: ClusterVerdict) -> dict[str, Any]
                 {**to_dict(member), "zone": zones.get(member.address) or None} for member in report.members
             ],
         }
+
     return document | {
         "text": list(dict.fromkeys((*report.text, *problems, *warnings))),
         "problems": list(dict.fromkeys((*report.problems, *problems))),

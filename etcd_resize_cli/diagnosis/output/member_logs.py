@@ -42,11 +42,13 @@ def print_member_log(account: Account, stack: Stack, member: str, hours: float) 
     saved_logs = _list_saved_logs(account, stack, member)
     if not uploads and not saved_logs:
         raise CommandError(f"there is no member {member}: the members are {', '.join(response['Members'])}")
+
     since = datetime.now(UTC) - timedelta(hours=min(hours, log_keys.MAX_LOG_HOURS))
     live_instances = {upload["Instance"] for upload in uploads if "Key" in upload}
     for log in saved_logs:
         if log.uploaded_at >= since and log.instance not in live_instances:
             _print_log(_describe_saved_log(member, log), _download_log(account, stack, log.key), since)
+
     for upload in uploads:
         if "Key" in upload:
             # The instance selects whole hours by its own clock. That clock may be wrong, so its choice is trusted
@@ -54,6 +56,7 @@ def print_member_log(account: Account, stack: Stack, member: str, hours: float) 
             cutoff = None if hours == int(hours) else since
             lines = _download_log(account, stack, upload["Key"])
             _print_log(f"{member} on {upload['Instance']}", lines, cutoff)
+
     if saved_logs:
         print(
             f"etcd-resize logs {format_command(member)} --saved prints the whole logs of earlier instances.",

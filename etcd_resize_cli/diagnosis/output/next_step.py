@@ -29,18 +29,21 @@ def fetch_advice(
             stack = stacks.get_project_stack(account, name)
             situation, _ = observation.observe_stack(account, stack)
         verdict = judge_cluster(replace(situation, options=options))
+
         history = CommandHistory(config_folder.get_config_folder(account, name))
         # Like status, do not advise a command that has just failed to help.
         was_tried = history.record_problems_and_describe_failed_fix(verdict.findings)
         # After a failed creation or deletion, there is no other way out than to repeat the command.
         must_repeat = situation.status.is_creation_rolled_back or situation.status.must_be_deleted
         step = "" if was_tried and not must_repeat else summary.format_next_step(verdict)
+
         texts = [text for text in map(str, _select_top_findings(verdict)) if text not in printed]
         paragraphs = ["\n".join((text, *format_reading_hints(text))) for text in texts]
     except (Exception, KeyboardInterrupt):  # noqa: BLE001 - The advice must not change the command's outcome.
         return default_step
     finally:
         denials.reset()  # The user has not asked for the steps that the diagnosis had to skip.
+
     return "\n\n".join(filter(None, (*paragraphs, step or default_step)))
 
 

@@ -28,9 +28,11 @@ def print_prefix_usage(account: Account, stack: Stack, *, as_json: bool) -> None
         raise CommandError(
             "--by-prefix reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off or empty"
         )
+
     response = send_request(account, stack, ReportPrefixUsage())
     if "Prefixes" not in response:
         raise CommandError("this stack runs an earlier release: run etcd-resize deploy first")
+
     print(
         *(
             [json.dumps(response, indent=2)]
@@ -59,8 +61,10 @@ def format_prefix_table(
         )
         for prefix, keys, revisions, size, growth in prefixes[:MAX_PREFIXES_SHOWN]
     ]
+
     yield from format_table(rows, right_aligned=range(1, len(rows[0])))
     if len(prefixes) > MAX_PREFIXES_SHOWN:
         yield f"and {len(prefixes) - MAX_PREFIXES_SHOWN} more, which --json shows"
+
     newest, *earlier = snapshot_times
     yield f"\nSnapshot of {newest}." + "".join(f" The growth is since {taken_at}." for taken_at in earlier)

@@ -36,10 +36,12 @@ def format_health_headline(stack: str, verdict: ClusterVerdict) -> str:
     severity = verdict.severity
     report = situation.report
     assessment = situation.assessment
+
     if not report.state:
         return f"{stack} has no health report."
     if report.is_login_rejected:
         return f"{stack} works, but its functions have no access to etcd."
+
     # Other stacks may have members in the cluster.
     total = (situation.is_changing and len(report.members)) or max(report.wanted, len(report.members))
     healthy = sum(voter.is_serving for voter in assessment.voters)
@@ -47,6 +49,7 @@ def format_health_headline(stack: str, verdict: ClusterVerdict) -> str:
     if learners := sum(member.learner for member in report.members):
         subject = "1 learner has" if learners == 1 else f"{learners} learners have"
         count = f"{healthy} of {total - learners} voters are healthy, and {subject} no vote yet"
+
     if severity == Severity.OUTAGE:
         return f"{stack} does not work: clients cannot write. {count}."
     if is_split_without_majority(situation):
@@ -81,8 +84,10 @@ def format_next_step(verdict: ClusterVerdict) -> str:
     if not (command := choose_next_command(findings, options)):
         obstacle = next((finding.obstacle for finding in findings if finding.obstacle), "")
         return f"Some steps have to wait: {obstacle}." if obstacle else ""
+
     if not needs_connection(findings):
         return f"Next: {command}"
+
     connect = format_actions([Subcommand(("connect",))], options)
     return (
         "If authentication is enabled, name one of your administrators with --user. If you have none, see"
@@ -188,6 +193,7 @@ def format_outdated_members_notice(outputs: Mapping[str, str]) -> str:
     names = outputs.get("Outdated", "none")
     if names == "none":
         return ""
+
     notice = f"These members keep earlier settings until you run etcd-resize replace --all: {names}"
     if ADVERTISED_NAME in names:
         notice += (

@@ -60,6 +60,7 @@ class MissingGrants:
         """Return what the user should do about these denials."""
         if self.may_be_granted:
             return "The service role has been updated since this denial, so repeat the change."
+
         sentences = [
             f"The service role is up to date. An administrator must grant the action ({MISSING_PERMISSION_PAGE}).",
             "Then repeat the change.",
@@ -84,6 +85,7 @@ def find_missing_grants(account: Account, failures: Iterable[StackFailure]) -> M
         and advice.suspects_outdated_role
         and not _OTHER_CAUSE_PATTERN.search(failure.message)
     }
+
     prefixes = {roles.parse_role_prefix(match[1]) for match in matches.values()}
     role = role_stack = None
     with denials.skip_on_error(_PURPOSE):
@@ -91,6 +93,7 @@ def find_missing_grants(account: Account, failures: Iterable[StackFailure]) -> M
             role = roles.find_service_role(account, prefix)
     if role is None or role.revision < roles.get_bundled_role_revision():
         return None
+
     with denials.skip_on_error(_PURPOSE):
         role_stack = find_stack(account.with_region(role.region), role.stack_id)
     return MissingGrants(
@@ -138,12 +141,14 @@ def _plan_grant_commands(account: Account, stack: Stack, missing: MissingGrants)
         (action, choose_grant_resource(action, resource, role.prefix, stack.name))
         for action, resource in missing.denied_calls.values()
     }
+
     statements = [
         {"Effect": "Allow", "Action": action, "Resource": resource} for action, resource in sorted(grants)
     ]
     document = json.dumps({"Version": "2012-10-17", "Statement": statements}, separators=(",", ":"))
     name = f"{role.name}-extra-{hashlib.sha256(document.encode()).hexdigest()[:8]}"
     arn = f"{role.arn.partition(':role/')[0]}:policy/{name}"
+
     if (
         missing.role_stack is None
         or arn in missing.attached_policies
@@ -153,6 +158,7 @@ def _plan_grant_commands(account: Account, stack: Stack, missing: MissingGrants)
         or roles.choose_role_prefix(account, stack.name, stack) != role.prefix
     ):
         return ()
+
     create = AwsCommand(("iam", "create-policy", "--policy-name", name, "--policy-document", document))
     attach = Subcommand(("role", f"{POLICIES_PARAMETER}={','.join([*missing.attached_policies, arn])}"))
     return (attach,) if _does_policy_exist(account, arn) else (create, attach)

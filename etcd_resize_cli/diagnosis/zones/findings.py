@@ -104,6 +104,7 @@ def _find_power_failures(observed: ZoneObservations) -> Iterator[ZoneFailure]:
     for instance in situation.instances:
         if instance.member not in down:
             continue
+
         failure = observed.power_failures.get(instance.id)
         place = f"{instance.label} in the zone {instance.zone}"
         if instance.state == "stopped" and (
@@ -142,10 +143,12 @@ def _find_launch_failures(observed: ZoneObservations) -> Iterator[tuple[str, Zon
     for failure in observed.stack_failures:
         if failure.resource != "Instance" or not (number := MEMBER_STACK_NAME_PATTERN.search(failure.stack)):
             continue
+
         member = f"{situation.parameters.cluster_name}-{number[1]}"
         is_down = member in list_members_that_are_down(situation)
         if not is_down and observed.now - failure.at.timestamp() > EVIDENCE_LIFETIME_SECONDS:
             continue
+
         if match := NO_CAPACITY_PATTERN.search(failure.message):
             zone = match["zone"] or observed.get_zone(member)
             text = f"EC2 had no capacity to launch {member} in the zone {zone}"
@@ -159,6 +162,7 @@ def diagnose_failed_zones(observed: ZoneObservations) -> list[Problem]:
     situation = observed.situation
     failures = find_zone_failures(observed)
     down = list_members_that_are_down(situation)
+
     if stranded := [member for member in down if observed.get_zone(member) in failures]:
         causes = [failures[zone] for zone in dict.fromkeys(map(observed.get_zone, stranded))]
         text = ". ".join(cause.text for cause in causes)
@@ -169,6 +173,7 @@ def diagnose_failed_zones(observed: ZoneObservations) -> list[Problem]:
             " --instance-id ID --instance-type TYPE, before you run etcd-resize repair"
         )
         return [Problem("zone", text, remedy if all(cause.is_lack_of_capacity for cause in causes) else "")]
+
     members = observed.layout.member_names if observed.layout else ()
     return [
         Problem("zone", failure.text, _describe_alternatives(observed, member, failures))
@@ -196,8 +201,10 @@ def _suggest_move(
     other_type = _suggest_instance_type(observed.situation) if lacks_capacity else ""
     resize_command = f"etcd-resize replace {names} {other_type}" if other_type else ""
     move = f"move {', '.join(stranded)} to another zone"
+
     if not observed.layout:
         return Problem("zone", text, f"{move} with etcd-resize replace {names} --zone ZONE")
+
     if command := format_move_command(observed.layout, stranded, down, failures):
         remedy = move + (f", or run {resize_command}" if resize_command else "")
         # During an update, no next command is printed, although this one need not wait for an automatic replacement.
@@ -208,6 +215,7 @@ def _suggest_move(
                 f" etcd-resize replace {names} --zone {zone} cancels it first"
             )
         return Problem("zone", text, remedy, command)
+
     remedy = (
         "choose another instance type" if lacks_capacity else "create one, or wait until the zone works again"
     )
@@ -290,9 +298,11 @@ def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem 
         situation.status.is_update and situation.status.may_change_members
     ):
         return None
+
     text = describe_critical_zone(zones)
     if layout is None:
         return Problem("zone", f"{text}. The subnets of the VPC could not be listed to find a better layout")
+
     # The newest instance is the one that a move has brought here, so it moves back.
     launch_times = {instance.member: instance.launched_at for instance in situation.instances}
     moves = layout.plan_rebalancing(
@@ -300,6 +310,7 @@ def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem 
     )
     if not moves:
         return None
+
     command = " && ".join(
         f"etcd-resize replace {' '.join(sorted(member for member in moves if moves[member] == target))} --zone {target}"
         for target in sorted(set(moves.values()))
@@ -320,12 +331,14 @@ def find_size_warning(situation: Situation, layout: Layout | None) -> Problem | 
     voters = {
         voter.name: voter.instance.zone if voter.instance else "" for voter in situation.assessment.voters
     }
+
     if (
         situation.is_changing
         or parameters.existing_endpoints
         or voters.keys() != set(parameters.member_names)
     ):
         return None
+
     zones = [voters[name] for name in parameters.member_names]
     next_zone = layout.get_subnet(parameters.format_member_name(len(zones) + 1)).zone if layout else ""
     remedy = suggest_safer_size(zones, next_zone)
@@ -341,6 +354,7 @@ def find_placement_problems(layout: Layout) -> list[Problem]:
     listed = layout.parameters.route_tables
     subnets = filter(None, map(network.subnets.get, layout.parameters.subnets))
     problems = []
+
     if tables := {
         subnet.id: subnet.route_table
         for subnet in subnets
@@ -350,6 +364,7 @@ def find_placement_problems(layout: Layout) -> list[Problem]:
         text = f"a new member could not join, because there is no route to S3 from {', '.join(tables)} in SubnetIds"
         remedy = f"restore that route, or set {assignment}"
         problems.append(Problem("join", text, remedy, format_command("etcd-resize", "deploy", assignment)))
+
     zones = {member: layout.get_subnet(member).zone for member in layout.member_names}
     if stranded := {
         member: zone
@@ -362,4 +377,5 @@ def find_placement_problems(layout: Layout) -> list[Problem]:
             f" {layout.parameters.instance_type} in {', '.join(sorted(set(stranded.values())))}"
         )
         problems.append(Problem("join", text, "deploy with another InstanceType"))
+
     return problems

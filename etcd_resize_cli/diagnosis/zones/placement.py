@@ -122,6 +122,7 @@ class Layout:
         names = self.network.zone_names
         requested = name_or_id.strip().lower()
         zone = names.get(requested, requested)
+
         if zone not in names.values():
             known = ", ".join(
                 f"{name} ({zone_id})" for name, zone_id in sorted(zip(names.values(), names, strict=True))
@@ -136,6 +137,7 @@ class Layout:
                 f"AWS has no {self.parameters.instance_type} in {zone}: choose another zone, or add another"
                 " InstanceType=TYPE"
             )
+
         return zone
 
     def list_candidate_subnets(self, member: str, zone: str) -> list[Subnet]:
@@ -255,9 +257,11 @@ class Layout:
         limit = _count_tolerated_failures(len(members_by_preference))
         counts = Counter(self.get_subnet(member).zone for member in members_by_preference)
         moves = {}
+
         for member in members_by_preference:
             if counts[source := self.get_subnet(member).zone] <= limit:
                 continue
+
             zones = [
                 zone
                 for zone in self.network.offering_zones
@@ -268,4 +272,5 @@ class Layout:
                     zones, key=lambda zone: (zone in self.network.impaired_zones, counts[zone], zone)
                 )
                 counts.update({source: -1, moves[member]: 1})
+
         return moves if max(counts.values()) <= limit else {}

@@ -80,9 +80,11 @@ def parse_subnet(
         and not str(route.get("GatewayId", "")).startswith("igw-")
         for route in table.get("Routes", ())
     )
+
     is_usable = not (subnet.get("Ipv6Native") or subnet.get("OutpostArn"))
     # Only the owner of a shared VPC can add an endpoint.
     is_own = subnet.get("OwnerId", account_id) == account_id
+
     return Subnet(
         subnet_id,
         subnet["AvailabilityZone"],
@@ -143,6 +145,7 @@ def add_zone_findings(
         or find_orphaned_instances(situation)
     ):
         layout = try_describe_layout(account, stack)
+
     observed = observe_zones(situation, layout, stack_failures)
     failed_zones = frozenset(findings.find_zone_failures(observed))
     problems = findings.diagnose_failed_zones(observed)
@@ -152,6 +155,7 @@ def add_zone_findings(
             problems += findings.diagnose_hanging_cleanup(
                 _list_terminating_instances(account, stack, situation)
             )
+
     return replace(
         situation,
         failed_zones=failed_zones,
@@ -183,9 +187,11 @@ def explain_blocked_replacement(
     """
     if not (situation.failed_zones and (layout := try_describe_layout(account, stack))):
         return ""
+
     names = lost or layout.member_names
     if not (stranded := [name for name in names if layout.get_subnet(name).zone in situation.failed_zones]):
         return ""
+
     zones = " and ".join(sorted({layout.get_subnet(name).zone for name in stranded}))
     command = findings.format_move_command(layout, stranded, names, situation.failed_zones)
     remedy = (
