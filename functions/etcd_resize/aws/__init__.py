@@ -50,8 +50,10 @@ NOT_TERMINATED_FILTER = {"instance-state-name": ("pending", "running", "stopping
 
 THROTTLING_CODES = {"RequestLimitExceeded", "Throttling", "ThrottlingException", "TooManyRequestsException"}
 """The error codes with which EC2, CloudFormation and Lambda report that the account makes too many calls."""
-_THROTTLED_ATTEMPTS, _THROTTLED_PAUSE_SECONDS = 8, 2.0
-"""How often a throttled call is attempted, and the pause between the later attempts."""
+_THROTTLED_ATTEMPTS = 8
+"""How often a throttled call is attempted."""
+_THROTTLED_PAUSE_SECONDS = 2.0
+"""The pause between the later attempts of a throttled call."""
 
 KEEPALIVE_SECONDS = 60
 """The idle time before a keep-alive probe. A NAT gateway drops a connection that is idle for 350 seconds

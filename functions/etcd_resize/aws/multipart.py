@@ -25,8 +25,10 @@ PART_BYTES = 16 * 1024 * 1024
 STREAM_PART_BYTES = 8 * 1024 * 1024
 MAX_PENDING_PARTS = 4
 """How many parts are written at the same time. Each stays in memory until S3 has stored it."""
-COPY_PART_BYTES, MAX_PARALLEL_COPIES = 256 * 1024 * 1024, 8
+COPY_PART_BYTES = 256 * 1024 * 1024
 """S3 copies up to 5 GB in one request, but smaller parts need no long timeout and can be copied in parallel."""
+MAX_PARALLEL_COPIES = 8
+"""How many parts are copied at the same time."""
 
 logger = logging.getLogger(__name__)
 
@@ -235,7 +237,9 @@ def _split_into_parts(chunks: Iterable[bytes], part_bytes: int) -> Iterator[byte
         rest = memoryview(chunk)
         while len(rest) >= missing:
             yield b"".join([*pieces, rest[:missing]])
-            rest, pieces, missing = rest[missing:], [], part_bytes
+            rest = rest[missing:]
+            pieces = []
+            missing = part_bytes
         if rest:
             pieces.append(rest)
             missing -= len(rest)

@@ -163,7 +163,8 @@ def send_response(
             status = _put_response(url, body, _compute_attempt_timeout(remaining))
             problem = ""
         except (OSError, HTTPException, ValueError) as error:
-            status, problem = 0, _describe_error_without_url(error)
+            status = 0
+            problem = _describe_error_without_url(error)
         if 200 <= status < 300:  # noqa: PLR2004 - These are HTTP's status codes for success.
             logger.info("sent the response to CloudFormation: %s", response.get("Status"))
             return True

@@ -7,8 +7,10 @@ resources of ``member.yaml`` return the rest.
 
 from __future__ import annotations
 
-EXTRA_PART_COUNT, PART_LENGTH = 2, 3500
-"""The number of responses that follow the response of ``Member``, and the number of characters of UserData in each."""
+EXTRA_PART_COUNT = 2
+"""The number of responses that follow the response of ``Member``."""
+PART_LENGTH = 3500
+"""The number of characters of UserData in each of those responses."""
 _BASE64_GROUP_LENGTH = 4
 """The length of a complete base64 string is always a multiple of this number."""
 _LEGACY_TOLERANCE_BYTES = 32

@@ -31,17 +31,30 @@ from etcd_resize.model.probes.key_values import (
 )
 from etcd_resize.model.probes.load import LiveData
 
-FIRST_RANGE_KEYS, MAX_RANGE_KEYS, RANGE_BYTES = 8, 256, 2 * 1024**2
-"""The limits of one read. etcd can limit only the number of keys, so that number adapts to the size of the values."""
-PAGE_KEYS, PAGE_KEY_BYTES, PAGE_VALUE_BYTES = 5000, 1024**2, 64 * 1024**2
-"""The limits at which a page ends. They keep an invocation within its timeout and Lambda's limit for a response."""
-TRANSACTION_KEYS, TRANSACTION_BYTES = 100, 128 * 1024
-"""The limits of one transaction. etcd accepts 128 operations by default, and keeps thousands of transactions in
-memory for members that lag behind."""
+FIRST_RANGE_KEYS = 8
+"""The number of keys in the first read."""
+MAX_RANGE_KEYS = 256
+"""The highest number of keys in one read."""
+RANGE_BYTES = 2 * 1024**2
+"""The target size of a read. etcd can limit only the number of keys, so that number adapts to the values."""
+PAGE_KEYS = 5000
+"""The number of keys at which a page ends."""
+PAGE_KEY_BYTES = 1024**2
+"""The total size of keys at which a page ends, so that it stays within Lambda's limit for a response."""
+PAGE_VALUE_BYTES = 64 * 1024**2
+"""The total size of values at which a page ends, so that an invocation stays within its timeout."""
+TRANSACTION_KEYS = 100
+"""The limit for the keys of one transaction. etcd accepts 128 operations by default."""
+TRANSACTION_BYTES = 128 * 1024
+"""The size limit of one transaction. etcd keeps thousands of transactions in memory for members that lag behind."""
 MAX_RETURNED_KEY_BYTES = 1024
 """The length at which the key of a rejected write is truncated. It is needed only for a message."""
-MEASUREMENT_SECONDS, MEASUREMENT_BYTES, MEASUREMENT_RANGE_KEYS = 2.0, 128 * 1024**2, 64
-"""The limits of a measurement of the live data, and of each of its reads. The cluster is already in trouble then."""
+MEASUREMENT_SECONDS = 2.0
+"""The time limit of a measurement of the live data. It is short, because the cluster is already in trouble then."""
+MEASUREMENT_BYTES = 128 * 1024**2
+"""The amount of data after which a measurement ends."""
+MEASUREMENT_RANGE_KEYS = 64
+"""The highest number of keys in one read of a measurement."""
 ENTRY_OVERHEAD_BYTES = 33
 """What the database stores for each key apart from its protobuf message: a revision, and the header of the entry."""
 DOWNLOAD_TIMEOUT_SECONDS = 10.0

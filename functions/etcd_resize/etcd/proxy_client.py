@@ -177,9 +177,10 @@ class ProxyClient:
 
 def _unwrap_response(request: operations.ProxyOperation[ResponseT], response: Mapping[str, Any]) -> ResponseT:
     """Return the result in a response of the proxy function, or raise the error that the response contains."""
-    if (text := response.get("refused", response.get("retry"))) is None:
+    text = response.get("refused", response.get("retry"))
+    if text is None:
         return request.deserialize_response(response["answer"])
-    error_type = Retryable if "retry" in response else LockedOut if response.get("locked_out") else Refused
+    error_type = _get_error_type(response)
     problem = from_dict(Problem, response.get("problem", {"kind": error_type.kind, "text": text}))
     if "required_index" in response:
         raise LearnerBehind(problem.text, problem.remedy, response["required_index"])
@@ -189,6 +190,13 @@ def _unwrap_response(request: operations.ProxyOperation[ResponseT], response: Ma
     if isinstance(error, Retryable):
         error.may_have_disrupted = response.get("may_have_disrupted", True)
     raise error
+
+
+def _get_error_type(response: Mapping[str, Any]) -> type[Retryable | Refused]:
+    """Return the type of the error in a response of the proxy function."""
+    if "retry" in response:
+        return Retryable
+    return LockedOut if response.get("locked_out") else Refused
 
 
 class Gateway:

@@ -137,7 +137,8 @@ def choose_next_upgrade_version(requested: str, voters: Iterable[str]) -> str:
 
 def describe_untested_version(version_text: str) -> str:
     """Return a warning if an etcd version is newer than all tested minor versions, or else an empty string."""
-    version, (major, minor) = parse_version(version_text), max(MINOR_VERSIONS)
+    version = parse_version(version_text)
+    major, minor = max(MINOR_VERSIONS)
     if version is None or version[:2] <= (major, minor):
         return ""
     return (

@@ -29,9 +29,11 @@ _REQUIRED_BUCKETS = {b"key", b"meta", b"members", b"cluster"}
 """The buckets that every etcd 3 database has (``server/mvcc/buckets``)."""
 _ROOT_ROLE = b"root"
 """The role that has all permissions."""
-_VARINT, _BYTES = 0, 2
-"""The wire types of protobuf that etcd stores. A field is identified by its tag, which consists of its number and its
-wire type, so that a damaged record cannot give a field another type."""
+_VARINT = 0
+"""Protobuf's wire type for integers. A field is identified by its tag, which consists of its number and its wire
+type, so that a damaged record cannot give a field another type."""
+_BYTES = 2
+"""Protobuf's wire type for strings, bytes and nested messages."""
 _MAX_VARINT_BITS = 64
 # These are the tags of ``User`` in etcd's auth.proto.
 _USER_NAME_TAG = 1 << 3 | _BYTES
@@ -453,7 +455,8 @@ def _decode_varint(data: bytes, offset: int) -> tuple[int, int]:
     """Decode the protobuf varint at ``offset``, and return its value and the offset after it."""
     value = shift = 0
     while offset < len(data):
-        byte, offset = data[offset], offset + 1
+        byte = data[offset]
+        offset += 1
         value |= (byte & 0x7F) << shift
         shift += 7
         if byte < 0x80:  # noqa: PLR2004 - the last byte of a varint

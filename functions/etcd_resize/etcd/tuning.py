@@ -40,10 +40,12 @@ SIZES_BY_MEMORY = ("nano", "micro", "small", "medium", "large", "xlarge", "2xlar
 """The instance sizes, each of which has twice the memory of the one before."""
 _REGULAR_FAMILY_PATTERN = re.compile(r"(?!c5n)(a1|t[2-4]|m4|[cmr][5-9])[a-z-]*")
 """The instance families whose memory is known to follow from their first letter and their size."""
-SYSTEM_MEMORY_GIB, PAGE_CACHE_FRACTION = 0.25, 0.7
+SYSTEM_MEMORY_GIB = 0.25
+"""The minimum of memory that the system needs."""
+PAGE_CACHE_FRACTION = 0.7
 """The database stays in the page cache if it needs at most this fraction of the memory above the system's minimum.
 
-These values fit the case ``memory`` of ``make bench-pauses``. Instances with other than 2 GiB are extrapolated.
+Both values fit the case ``memory`` of ``make bench-pauses``. Instances with other than 2 GiB are extrapolated.
 """
 _FIRST_WITH_STABLE_NAMES: Version = (3, 6, 0)
 _SNAPSHOT_COUNT_PATTERN = re.compile(rb"snapshot.count", re.IGNORECASE)

@@ -11,9 +11,11 @@ import yaml
 
 from etcd_resize.errors import InvalidRequest
 
-MAX_NESTING_DEPTH, MAX_NODES = 50, 5_000
-"""How deeply a document may be nested, and how many keys and values it may have. These limits are several times
-what users write, and such a document is still parsed within a second."""
+MAX_NESTING_DEPTH = 50
+"""How deeply a document may be nested. This is several times what users write."""
+MAX_NODES = 5_000
+"""How many keys and values a document may have. This is several times what users write, and such a document is
+still parsed within a second."""
 _COREOS_KEYS = {
     "": "coreos hostname manage_etc_hosts ssh_authorized_keys users write_files",
     "coreos": "etcd etcd2 flannel fleet locksmith oem units update",

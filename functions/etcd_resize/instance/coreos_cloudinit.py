@@ -30,11 +30,10 @@ RESTORE_DROP_IN_PATH = f"/run/systemd/system/{ETCD_UNIT}.d/99-restore.conf"
 _RESTORE_DROP_IN = join_lines("[Service]", "ExecStartPre=/usr/bin/rm -rf ${ETCD_DATA_DIR}/proxy")
 """This drop-in turns a former etcd proxy into a member, because the image may have been made from a proxy. It is
 deleted when etcd has joined."""
-FETCHED_SCRIPT_PATH, USER_DOCUMENT_PATH = (
-    "/var/lib/etcd-resize/user-data",
-    "/var/lib/etcd-resize/own-user-data",
-)
-"""Where an instance keeps the script that it has fetched, and the user's document."""
+FETCHED_SCRIPT_PATH = "/var/lib/etcd-resize/user-data"
+"""Where an instance keeps the script that it has fetched."""
+USER_DOCUMENT_PATH = "/var/lib/etcd-resize/own-user-data"
+"""Where an instance keeps the user's document."""
 LISTEN_CLIENT_URLS = "{scheme}://0.0.0.0:2379,{scheme}://0.0.0.0:4001"
 """fleet, locksmith and containers reach etcd through the loopback interface and the bridge. Old clients use port
 4001."""

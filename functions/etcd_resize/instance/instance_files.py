@@ -86,17 +86,15 @@ AGENT_PORT = 2378
 JOIN_FILE = f"{INSTANCE_CONFIG_DIR}/join"
 JOIN_VARIABLES = ("ETCD_INITIAL_CLUSTER", "ETCD_INITIAL_CLUSTER_STATE")
 """The variables in ``JOIN_FILE``."""
-_ALWAYS_REFUSED_OPTIONS, _NEWLY_REFUSED_OPTIONS = (
-    {"force.new.cluster": "with which etcd leaves its cluster at each start: remove it"},
-    {
-        "wal.dir": "with which etcd could start without its data: remove it, and mount one volume for all data",
-        "unsafe.no.fsync": "with which etcd loses data in a power cut: remove it",
-        "(experimental.)?max.learners": "with which members can disagree about who is a member: remove it",
-    },
-)
-"""The user's etcd options that keep an instance from joining, as patterns, each with the end of its error message.
-A stack whose document was accepted before release 0.5.0 may keep the newly refused options, which then have no
-effect."""
+_ALWAYS_REFUSED_OPTIONS = {"force.new.cluster": "with which etcd leaves its cluster at each start: remove it"}
+"""The user's etcd options that keep an instance from joining, as patterns, each with the end of its error message."""
+_NEWLY_REFUSED_OPTIONS = {
+    "wal.dir": "with which etcd could start without its data: remove it, and mount one volume for all data",
+    "unsafe.no.fsync": "with which etcd loses data in a power cut: remove it",
+    "(experimental.)?max.learners": "with which members can disagree about who is a member: remove it",
+}
+"""Further options of that kind. A stack whose document was accepted before release 0.5.0 may keep them, and they
+then have no effect."""
 REFUSED_OPTIONS = {**_ALWAYS_REFUSED_OPTIONS, **_NEWLY_REFUSED_OPTIONS}
 UNSET_VARIABLES = (
     *CONFLICTING_VARIABLES,
@@ -116,13 +114,14 @@ CHECK_DATA_COMMAND, MARK_DATA_COMMAND = (
     ("/bin/sh", f"{INSTANCE_CONFIG_DIR}/data.sh", action) for action in ("check", "mark")
 )
 """The commands that root runs before and after each start of etcd."""
-AGENT_UNIT, PREPARE_UNIT, LIMIT_LOGS_UNIT, VOLUME_UNIT = (
-    "etcd-talk",
-    "etcd-prepare",
-    "etcd-limit-logs",
-    "etcd-volume",
-)
-"""The names of the units, without their suffixes."""
+AGENT_UNIT = "etcd-talk"
+"""The name of the agent's units. Like the following names, it has no suffix."""
+PREPARE_UNIT = "etcd-prepare"
+"""The name of the unit that prepares the instance for etcd."""
+LIMIT_LOGS_UNIT = "etcd-limit-logs"
+"""The name of the units that limit the size of the logs."""
+VOLUME_UNIT = "etcd-volume"
+"""The name of the unit that starts etcd when the volume with its data is mounted."""
 RUNTIME_DIR = "/run/etcd-resize"
 """The agent's directory in memory, which it can write when the disk is full or read-only."""
 JOURNAL_CONFIG_PATH = "/etc/systemd/journald.conf.d/00-etcd-resize.conf"

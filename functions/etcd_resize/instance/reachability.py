@@ -26,8 +26,10 @@ RETRY_DELAYS_SECONDS = (1.0, 4.0)
 """The pauses before the retries of a read."""
 LOOKUP_ATTEMPTS = 3
 """How often the lookup of a name must fail before that counts as evidence. A single lookup can get lost."""
-LOOKUP_TIMEOUT_SECONDS, LOOKUP_PAUSE_SECONDS = 2.0, 0.5
-"""How long an attempt waits for the resolver, and the pause before the next one."""
+LOOKUP_TIMEOUT_SECONDS = 2.0
+"""How long an attempt at a lookup waits for the resolver."""
+LOOKUP_PAUSE_SECONDS = 0.5
+"""The pause before the next attempt at a lookup."""
 FAKE_INTERNET_VARIABLE = "INTERNET_ON_LOOPBACK"
 """In the playground, this environment variable holds the ``host:port`` of a local server that replaces the internet."""
 _PRESIGNED_URL_MARKER = "X-Amz-Signature="

@@ -88,7 +88,8 @@ class NameCheck:
         except Refused as error:
             if get_error_code(error) != ZONE_NOT_FOUND_CODE:
                 raise
-            records, evidence = [], replace(evidence, is_zone_deleted=True)
+            records = []
+            evidence = replace(evidence, is_zone_deleted=True)
         return dns_check.add_records(evidence, self._state, records, self._clock.time())
 
     def finish(self, observed: Observations) -> Observations:

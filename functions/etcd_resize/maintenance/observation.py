@@ -197,7 +197,8 @@ def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, s
         logger.warning("the history of the health checks is unknown: %s", error)
         # Only the stored history remembers that a stopped member has diverged, so an intact one must not be replaced.
         store = store and isinstance(error, MalformedRecord)
-        previous, observed = HealthHistory(), observed.with_unknown(Topic.HISTORY, error.problem.text)
+        previous = HealthHistory()
+        observed = observed.with_unknown(Topic.HISTORY, error.problem.text)
     links = observed.links if observed.view else None
     build_history = partial(
         update_history, previous, observed.now, observed.state.cluster_id, links, observed.metrics.values()

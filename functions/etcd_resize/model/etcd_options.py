@@ -12,15 +12,19 @@ from etcd_resize.model.formats.parsers import (
     make_whitespace_stripping_parser,
 )
 
-MIN_QUOTA_BYTES, MAX_QUOTA_BYTES = 100 * 10**6, 8 * 1024**3
-"""The limits of the database quota. etcd warns at startup about more than 8 GiB
+MIN_QUOTA_BYTES = 100 * 10**6
+"""The lowest database quota."""
+MAX_QUOTA_BYTES = 8 * 1024**3
+"""The highest database quota. etcd warns at startup about more than 8 GiB
 (https://etcd.io/docs/v3.5/dev-guide/limit/)."""
-DEFAULT_REQUEST_LIMIT_BYTES, MAX_REQUEST_LIMIT_BYTES = 3 * 1024**2 // 2, 10 * 1024**2
-"""The default and the highest limit for the size of a request. etcd warns at startup about a limit of more than 10
-MiB."""
-MIN_HEARTBEATS_PER_ELECTION, MAX_ELECTION_TIMEOUT_MS = 5, 50_000
-"""The limits of the election timeout: its minimum in heartbeat intervals, and its maximum in milliseconds. etcd
-does not start with a value outside these limits (https://etcd.io/docs/v3.5/tuning/)."""
+DEFAULT_REQUEST_LIMIT_BYTES = 3 * 1024**2 // 2
+"""The default limit for the size of a request."""
+MAX_REQUEST_LIMIT_BYTES = 10 * 1024**2
+"""The highest limit for the size of a request. etcd warns at startup about a limit of more than 10 MiB."""
+MIN_HEARTBEATS_PER_ELECTION = 5
+"""The shortest election timeout with which etcd starts, in heartbeat intervals."""
+MAX_ELECTION_TIMEOUT_MS = 50_000
+"""The longest election timeout with which etcd starts (https://etcd.io/docs/v3.5/tuning/)."""
 
 
 @dataclass(frozen=True)

@@ -13,8 +13,10 @@ READY = "ready"
 FAILED = "failed"
 UNKNOWN = "unknown"
 """The state of an instance that responds, but whose response is incomplete or not understood."""
-LEGACY_PROTOCOL, SIGNED_PROTOCOL = 1, 2
-"""The versions of the agent's protocol. Agents up to release 0.6 speak the first."""
+LEGACY_PROTOCOL = 1
+"""The version of the protocol that agents up to release 0.6 speak."""
+SIGNED_PROTOCOL = 2
+"""The version of the agent's protocol that supports signed commands."""
 _OPTION_ERROR_PREFIXES = (
     "flag ",
     "bad flag syntax",
@@ -32,8 +34,10 @@ UNFIT_MESSAGE_PREFIX = "cannot become a member: "
 """The start of the message of an instance that has installed etcd, but cannot become a member for another reason."""
 
 
-DATABASE_FILE, WAL_FILES = "database", "wal"
-"""The names by which an agent reports etcd's database file, and the files of its write-ahead log."""
+DATABASE_FILE = "database"
+"""The name by which an agent reports etcd's database file."""
+WAL_FILES = "wal"
+"""The name by which an agent reports the files of etcd's write-ahead log."""
 
 RESTORING_PREFIX = "is restoring "
 """The start of the message of an instance that is downloading or unpacking the data of a new cluster."""

@@ -160,9 +160,11 @@ class User:
     password: str = field(repr=False)
 
 
-NOSPACE_ALARM, CORRUPT_ALARM = "NOSPACE", "CORRUPT"
-"""The names of etcd's alarms (https://etcd.io/docs/v3.6/op-guide/maintenance/). etcd rejects writes while either
-alarm is active."""
+NOSPACE_ALARM = "NOSPACE"
+"""etcd's alarm for a full database (https://etcd.io/docs/v3.6/op-guide/maintenance/). etcd rejects writes while it
+is active."""
+CORRUPT_ALARM = "CORRUPT"
+"""etcd's alarm for corrupt data. etcd rejects writes while it is active."""
 UNKNOWN_MEMBER_LABEL = "an unknown member"
 """The label in an alarm's description if etcd does not know which member is affected."""
 TIMEOUT_PROBLEM = "no answer in time"

@@ -312,8 +312,10 @@ class Plan:
         return f"{self.goal}: " + ("; ".join(map(str, self.steps)) or _DONE_TEXT)
 
 
-PLAN_LOG_PREFIX, _DONE_TEXT = "plan: ", "done"
+PLAN_LOG_PREFIX = "plan: "
 """The function logs its plan before each step. The CLI of earlier releases also parses these log lines."""
+_DONE_TEXT = "done"
+"""The text that stands for the steps of a plan that has none left."""
 WAIT_LOG_PREFIX = "waiting: "
 """The function repeats the reason for a wait in its log, also if the wait is the retry of a step."""
 DIAGNOSIS_LOG_PREFIX = "diagnosis: "

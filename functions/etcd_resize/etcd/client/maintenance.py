@@ -105,7 +105,8 @@ class MaintenanceCalls(ClusterSession):
                 if not all(chunks):
                     # If etcd cannot read its file, for example after its deletion, it sends empty chunks without end.
                     raise Refused(f"cannot {action}: etcd cannot read its database file", CHECK_STATUS_REMEDY)
-                received_bytes, received_at = received_bytes + sum(map(len, chunks)), time.monotonic()
+                received_bytes += sum(map(len, chunks))
+                received_at = time.monotonic()
                 yield from chunks
                 chunks = call_and_translate_errors(
                     action, lambda: list(islice(stream, _CHUNKS_PER_READ)), self._user

@@ -20,8 +20,10 @@ from etcd_resize.model.membership import (
     Member,
 )
 
-CATCH_UP_TIMEOUT_SECONDS, CATCH_UP_POLL_INTERVAL_SECONDS = 1.0, 0.01
-"""How long and how often one attempt at a promotion checks whether the learner has caught up."""
+CATCH_UP_TIMEOUT_SECONDS = 1.0
+"""How long one attempt at a promotion waits for the learner to catch up."""
+CATCH_UP_POLL_INTERVAL_SECONDS = 0.01
+"""How often an attempt at a promotion checks whether the learner has caught up."""
 
 
 class MembershipCalls(ClusterSession):

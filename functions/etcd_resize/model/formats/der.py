@@ -14,7 +14,8 @@ _LONG_LENGTH_FLAG = 0x80
 def split_elements(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and the content of each consecutive element."""
     while data:
-        (tag, length), data = data[:2], data[2:]
+        tag, length = data[:2]
+        data = data[2:]
         start = 0
         if length >= _LONG_LENGTH_FLAG:
             start = length - _LONG_LENGTH_FLAG

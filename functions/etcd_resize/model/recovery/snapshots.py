@@ -60,8 +60,12 @@ class SnapshotCheckResult:
         return other.finished_at - other.seconds < self.finished_at - self.seconds < other.finished_at
 
 
-SNAPSHOTS_PREFIX, PARAMETERS_FILE, AUTHORITY_EXPORT_FILE = "snapshots/", "parameters.json", "authority.json"
-"""The contents of a stack's folder in the copy bucket: its snapshots, its parameters, and with TLS its CA."""
+SNAPSHOTS_PREFIX = "snapshots/"
+"""The prefix of the snapshots in a stack's folder in the copy bucket."""
+PARAMETERS_FILE = "parameters.json"
+"""The file in that folder that holds the stack's parameters."""
+AUTHORITY_EXPORT_FILE = "authority.json"
+"""The file in that folder that holds the CA of a stack with TLS."""
 
 
 @json_keys(taken_at="at")
