@@ -72,14 +72,17 @@ class Instances:
         with translate_aws_errors(f"look up the instance {instance}"):
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
         descriptions = [entry for reservation in response for entry in reservation["Instances"]]
+
         if any(map(_is_terminated, descriptions)):
             raise UnusableSource(
                 f"{name} should run on {instance}, which is terminated", format_replacement_remedy([name])
             )
+
         addresses = [description.get("PrivateIpAddress") for description in descriptions]
         if member.identity.address not in addresses:
             text = f"{name} should run on {instance}, but EC2 shows another address for that instance"
             raise UnusableSource(text, "undo the change of its network interface")
+
         for description in descriptions:
             _check_instance_belongs_to_stack(member, description, stack_id)
 
@@ -113,6 +116,7 @@ class Instances:
                 ):
                     return
                 raise
+
         if denial:
             raise denial
 
@@ -187,6 +191,7 @@ class Instances:
             raise
         if not response:
             return Ec2Status(TERMINATED)
+
         state = response[0]["InstanceState"]["Name"]
         zone = response[0].get("AvailabilityZone", "")
         stop_date = _parse_scheduled_stop(response[0])
@@ -359,11 +364,13 @@ class Images:
                 if get_error_code(error).startswith("InvalidAMIID"):
                     return None
                 raise
+
             if not response:
                 return None
             if not response[0].get("CreationDate"):
                 raise Refused(f"EC2 does not say when the image {image} was created", "set another ImageId")
             _creation_time_cache[image] = datetime.fromisoformat(response[0]["CreationDate"]).timestamp()
+
         return _creation_time_cache[image]
 
     def _get_ssm_parameter_name(self, stack: str) -> str:

@@ -233,6 +233,7 @@ def _split_into_parts(chunks: Iterable[bytes], part_bytes: int) -> Iterator[byte
     """Regroup chunks of any size into parts of ``part_bytes``. Only the last part can be shorter."""
     pieces = list[memoryview]()
     missing = part_bytes
+
     for chunk in chunks:
         rest = memoryview(chunk)
         while len(rest) >= missing:
@@ -243,5 +244,6 @@ def _split_into_parts(chunks: Iterable[bytes], part_bytes: int) -> Iterator[byte
         if rest:
             pieces.append(rest)
             missing -= len(rest)
+
     if pieces:
         yield b"".join(pieces)

@@ -52,6 +52,7 @@ def list_stack_history(cloudformation: Any, stack_id: str, since: float) -> list
             and logical_id in {"", parse_stack_name(stack_id)}
             and event["ResourceType"] in {"", "AWS::CloudFormation::Stack"}
         )
+
         if may_be_stack:
             # An entry that names nothing may have changed the stack's status, which is then unknown.
             status = event["ResourceStatus"] if logical_id or event["PhysicalResourceId"] else ""
@@ -60,6 +61,7 @@ def list_stack_history(cloudformation: Any, stack_id: str, since: float) -> list
                 break
         elif logical_id:
             entries.append(HistoryEntry(time, logical_id, event["ResourceStatus"]))
+
     return entries[::-1]
 
 
@@ -114,6 +116,7 @@ def extract_password(text: str, key: str, name: str) -> str:
         values: Any = json.loads(text)
     except ValueError:
         values = None
+
     if not isinstance(values, dict):
         if key or not text:
             expected = f"JSON with a string under the key {key}" if key else "a string, not binary data"
@@ -121,6 +124,7 @@ def extract_password(text: str, key: str, name: str) -> str:
                 f"the secret {name} must be {expected}", "correct EtcdPasswordSecret, or the secret"
             )
         return text
+
     string_values = {field_name: value for field_name, value in values.items() if isinstance(value, str)}
     chosen_key = key or (
         _DEFAULT_JSON_KEY
@@ -146,6 +150,7 @@ def parse_image(description: Mapping[str, Any]) -> ImageDescription:
             f"EC2 names no root device for the image {description.get('ImageId', 'of ImageId')}",
             "set ImageId to an image whose root device is an EBS volume",
         )
+
     devices = {
         device.get("DeviceName"): device.get("Ebs", {})
         for device in description.get("BlockDeviceMappings", ())

@@ -102,6 +102,7 @@ def get_outage_retry_delay(
     failure_times = request_dict["context"].setdefault(_CONTEXT_KEY, [])
     if failure_times and threading.get_ident() == _budget.handler_thread:
         _budget.seconds -= now - failure_times[-1]
+
     is_safe = (
         operation.name.startswith(READ_PREFIXES)
         or operation.name in _REPEATABLE_WRITES
@@ -110,6 +111,7 @@ def get_outage_retry_delay(
     if not (is_safe and has_met_outage(response, caught_exception)):
         failure_times.clear()
         return None
+
     failure_times.append(now)
     remaining = min(failure_times[0] + RETRY_SECONDS - now, _budget.get_remaining_seconds())
     return min(RETRY_PAUSE_SECONDS, remaining) if remaining > 0 and attempts < MAX_ATTEMPTS else None

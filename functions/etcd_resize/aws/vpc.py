@@ -161,6 +161,7 @@ class S3Endpoints:
             else {}
         )
         policy = {"PolicyDocument": original["PolicyDocument"]} if original.get("PolicyDocument") else {}
+
         with translate_aws_errors(f"create an endpoint for S3 in {self._vpc}"):
             self._ec2.create_vpc_endpoint(
                 ClientToken=f"{self._token}{step.copy_policy_from}",

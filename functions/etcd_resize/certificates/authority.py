@@ -157,6 +157,7 @@ def parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]:
             f"there is no certificate authority at {location}",
             "set ExistingTlsBucketKey to that of the existing cluster, or Tls=off if it has no TLS",
         )
+
     try:
         document = json.loads(stored)
     except ValueError:

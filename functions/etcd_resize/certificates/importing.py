@@ -38,12 +38,14 @@ def ensure_authorities(authority: CertificateAuthority) -> None:
         stored = authority.key_store.read_pki_object(authority.cluster, CA_DOCUMENT)
         if not stored and _has_issued_function_certificate(authority):
             raise Missing(f"{authority.cluster}/{CA_DOCUMENT}")
+
         record = json.loads(stored) if stored else _read_inherited_cas_and_store_revocations(authority)
         trusted = record.get("trusted", [1]) if record else numbers
         if trusted == numbers and stored:
             return
         if numbers[0] not in trusted or trusted[0] not in numbers:
             raise _build_ca_rotation_error(trusted, numbers)
+
         authorities = record.get("authorities") or (
             {"1": {name: record[name] for name in ("certificate", "key", "crl") if name in record}}
             if record
@@ -53,12 +55,14 @@ def ensure_authorities(authority: CertificateAuthority) -> None:
             if str(number) not in authorities:
                 new = pki.create_ca(authority.cluster, authority.clock.time(), number)
                 authorities[str(number)] = {"certificate": new.certificate, "key": new.key}
+
         # The signing CA is also stored at the top level, where release 0.2 expects it.
         document = {**authorities[str(numbers[0])], "authorities": authorities, "trusted": numbers}
         if trusted == numbers and CRL_CUTOFF_KEY in record:  # The CAs are inherited.
             document[CRL_CUTOFF_KEY] = record[CRL_CUTOFF_KEY]
         # This refuses an order in which an expired CA would sign.
         authority.load_authorities(f"{authority.cluster}/{CA_DOCUMENT}", document)
+
         if authority.key_store.replace_pki_object_if_unchanged(
             authority.cluster, CA_DOCUMENT, encode_json(_normalize_ca_document(CA_DOCUMENT, document))
         ):
@@ -104,6 +108,7 @@ def export_authorities(
         read_renewed_serials(authority, (member.identity for member in managed)) | clients.revoked_serials
     )
     revoked = add_revoked_serials(read_revoked_serials(authority), serials, authority.clock.time())
+
     return encode_json(
         {
             **_normalize_ca_document(authority.location, authority.document),

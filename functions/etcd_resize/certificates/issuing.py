@@ -56,6 +56,7 @@ def ensure_function_credentials(authority: CertificateAuthority, *, renew: bool)
             _issue_and_store_shared_client_bundle(authority)
         _normalize_stored_ca_bundles(authority, record)
         _reencrypt_shared_credentials(authority)
+
     return Credentials(normalize_blocks(record["authority"]), record["certificate"], record["key"])
 
 
@@ -126,9 +127,11 @@ def renew_member_certificate(
         )
     except InvalidRequest as problem:
         raise Refused(str(problem), "replace this member") from problem
+
     if signed is None:
         # The result becomes part of a signed command, so any text around the verified certificate is dropped.
         return pki.parse_certificate(certificate_pem).certificate + authority.signing_ca.chain
+
     while True:
         renewals = _read_renewed_member_certificates(authority)
         renewals[identity.address] = {**renewals.get(identity.address, {}), signed.serial: signed.expires}

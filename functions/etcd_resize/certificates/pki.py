@@ -94,6 +94,7 @@ def create_ca(cluster: str, now: float, number: int = 1) -> CaKeyPair:
     key = ec.generate_private_key(ec.SECP256R1())
     name = _build_subject(f"{cluster} authority" if number == 1 else f"{cluster} authority {number}")
     issued_at = datetime.fromtimestamp(now, UTC)
+
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -125,6 +126,7 @@ def load_ca(certificate: object, key: object, crl: object = "") -> CaKeyPair:
     """
     if not isinstance(certificate, str) or not isinstance(key, str):
         raise InvalidRequest("it must be JSON with the strings certificate and key")
+
     try:
         private_key = _parse_private_key(key)
         bundle = _parse_ca_file(certificate, private_key)
@@ -137,12 +139,15 @@ def load_ca(certificate: object, key: object, crl: object = "") -> CaKeyPair:
         ) from problem
     if not owners:
         raise InvalidRequest("the key does not belong to the certificate")
+
     bundle.sort(key=lambda candidate: (candidate == signer, _rank_by_expiry(candidate)), reverse=True)
     encoded_bundle = "".join(map(_encode_certificate_pem, bundle))
     revoked = parse_revoked_serials(crl, encoded_bundle)
+
     intermediates = (ca for ca in _list_chain(signer, bundle) if ca.issuer != ca.subject)
     # etcd compares each presented certificate with the list by serial number alone, whichever CA has issued it.
     chain = (ca for ca in intermediates if f"{ca.serial_number:x}" not in revoked)
+
     return CaKeyPair(
         encoded_bundle,
         _encode_private_key_pem(private_key),
@@ -220,12 +225,14 @@ def parse_revoked_serials(crl: object, ca_bundle: str) -> set[str]:
     """
     if not crl:
         return set()
+
     if len(blocks := extract_blocks(str(crl), CRL_LABEL)) > 1:
         raise InvalidRequest("its field crl has several revocation lists, and etcd reads only one")
     try:
         parsed = x509.load_pem_x509_crl("".join(blocks).encode())
     except ValueError as problem:
         raise InvalidRequest("its field crl must be a revocation list in PEM") from problem
+
     keys = (ca.public_key() for ca in _parse_certificates(ca_bundle))
     if not any(parsed.is_signature_valid(cast("CertificateIssuerPublicKeyTypes", key)) for key in keys):
         raise InvalidRequest("the revocation list in its field crl is not signed by this CA")
@@ -233,6 +240,7 @@ def parse_revoked_serials(crl: object, ca_bundle: str) -> set[str]:
         raise InvalidRequest(f"its revocation list has more than {MAX_REVOKED_CERTIFICATES} entries")
     if not all(0 < entry.serial_number <= MAX_SERIAL_NUMBER for entry in parsed):
         raise InvalidRequest("its revocation list has a serial number that RFC 5280 does not allow")
+
     return {f"{entry.serial_number:x}" for entry in parsed}
 
 
@@ -278,6 +286,7 @@ def _parse_constraints(certificate: x509.Certificate) -> CaConstraints:
     excluded = (name_constraints and name_constraints.excluded_subtrees) or []
     any_usage = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE
     usages = set(extensions.get(x509.ExtendedKeyUsage) or [any_usage])
+
     return CaConstraints(
         subject=certificate.subject.rfc4514_string(),
         may_sign_certificates=key_usage is None or key_usage.key_cert_sign,
@@ -320,12 +329,14 @@ def issue_member_certificate(
         *(x509.IPAddress(ipaddress.ip_address(address)) for address in addresses),
     ]
     key_usages = list(MEMBER_KEY_USAGES.values())
+
     try:
         key = serialization.load_pem_public_key(public_key.encode())
     except ValueError as problem:
         raise InvalidRequest(f"{identity.name} did not send a public key") from problem
     if not isinstance(key, ec.EllipticCurvePublicKey):
         raise InvalidRequest(f"{identity.name} sent a public key of the wrong kind")
+
     return _sign_certificate(
         authority,
         _build_subject(build_peer_common_name(identity.cluster)),
@@ -380,6 +391,7 @@ def renew_member_certificate(
         names = _get_alternative_names(old)
     except (ValueError, x509.ExtensionNotFound) as problem:
         raise InvalidRequest(f"{identity.name} shows no certificate of a member") from problem
+
     issuers = [x509.load_pem_x509_certificate(authority.certificate.encode()) for authority in authorities]
     if not any(_has_signed(issuer, old) for issuer in issuers):
         raise InvalidRequest(
@@ -387,6 +399,7 @@ def renew_member_certificate(
         )
     if ipaddress.ip_address(identity.address) not in names.get_values_for_type(x509.IPAddress):
         raise InvalidRequest(f"{identity.name} shows the certificate of another member")
+
     key = old.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )
@@ -394,6 +407,7 @@ def renew_member_certificate(
         labels = (name.partition(".") for name in names.get_values_for_type(x509.DNSName))
         domain = next((rest for first, _, rest in labels if first == identity.name and rest), "")
     new = issue_member_certificate(authorities[0], identity, key.decode(), now, domain)
+
     has_same_names = _get_alternative_names(x509.load_pem_x509_certificate(new.certificate.encode())) == names
     return None if has_same_names and not needs_renewal(authorities[0], certificate_pem, now) else new
 
@@ -490,11 +504,13 @@ def build_crl(
         .next_update(issued_at + timedelta(days=CA_VALIDITY_DAYS))
         .add_extension(x509.CRLNumber(int(max(revoked.values(), default=0))), critical=False)
     )
+
     for serial in sorted({*imported, *(serial for serial, until in revoked.items() if until >= omit_before)}):
         entry = (
             x509.RevokedCertificateBuilder().serial_number(int(serial, 16)).revocation_date(issued_at).build()
         )
         builder = builder.add_revoked_certificate(entry)
+
     return builder.sign(signing_key, hash_algorithm).public_bytes(serialization.Encoding.PEM).decode()
 
 
@@ -518,6 +534,7 @@ def _sign_certificate(
 ) -> SignedCertificate:
     issuer, signing_key, hash_algorithm = _load_signing_material(authority)
     issued_at = datetime.fromtimestamp(now, UTC)
+
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -530,6 +547,7 @@ def _sign_certificate(
         .add_extension(_build_key_usage(is_ca=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(key_usages), critical=False)
     )
+
     if identifiers := [
         extension for extension in issuer.extensions if isinstance(extension.value, x509.SubjectKeyIdentifier)
     ]:
@@ -541,6 +559,7 @@ def _sign_certificate(
     builder = builder.add_extension(authority_key_id, critical=False)
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
+
     signed = _to_signed_certificate(builder.sign(signing_key, hash_algorithm))
     return replace(signed, certificate=signed.certificate + authority.chain)
 

@@ -66,15 +66,18 @@ def prune_crl(authority: CertificateAuthority, numbers_in_use: Sequence[int]) ->
     """
     if authority.tls_settings.adopted_ca_location or len(authority.document.get("authorities", ())) <= 1:
         return
+
     stored = authority.key_store.read_pki_object(authority.cluster, CA_DOCUMENT)
     document = dict(parse_ca_document(CA_DOCUMENT, stored))
     if CRL_CUTOFF_KEY in document or document.get("trusted") != list(numbers_in_use):
         return
+
     created = min(map(pki.get_ca_creation_time, authority.load_authorities(CA_DOCUMENT, document)))
     # An entry stays on the list for at least the validity of a certificate after its revocation.
     document[CRL_CUTOFF_KEY] = cutoff = created + pki.CERTIFICATE_VALIDITY_DAYS * 86400
     has_retired_entries = any(until < cutoff for until in read_revoked_serials(authority).values())
     has_retired_entries |= any("crl" in record for record in document["authorities"].values())
+
     if has_retired_entries and authority.key_store.replace_pki_object_if_unchanged(
         authority.cluster, CA_DOCUMENT, encode_json(document)
     ):

@@ -40,6 +40,7 @@ def build_member_spec(
     """
     user_configuration = collect_user_configuration(settings)
     etcd = choose_etcd_source(settings, version or None)
+
     metrics = (
         (("ETCD_LISTEN_METRICS_URLS", build_metrics_url(identity.address)),) if settings.prometheus else ()
     )
@@ -53,6 +54,7 @@ def build_member_spec(
     )
     # The stack's parameters take precedence over the built-in values.
     not_overridden = [(name, value) for name, value in built_in if name not in dict(settings.tuning)]
+
     return MemberSpec(
         identity,
         token,

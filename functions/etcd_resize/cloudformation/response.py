@@ -70,6 +70,7 @@ def check_event_origin(event: object, function_arn: str, *, local: bool = False)
     _, partition, _, region, account, *_ = arn_parts = function_arn.split(":")[:7]
     unqualified_arn = ":".join(arn_parts)
     fields: Mapping[object, object] = event if isinstance(event, Mapping) else {}
+
     properties = fields.get("ResourceProperties")
     token = properties.get("ServiceToken") if isinstance(properties, Mapping) else None
     if token != unqualified_arn:
@@ -77,6 +78,7 @@ def check_event_origin(event: object, function_arn: str, *, local: bool = False)
             f"not answered: the event's ServiceToken {_quote_event_field(token)} must be this function,"
             f" {unqualified_arn}"
         )
+
     stack_arn_prefix = f"arn:{partition}:cloudformation:{region}:{account}:stack/"
     stack_id = fields.get("StackId")
     if not isinstance(stack_id, str) or not re.fullmatch(
@@ -85,6 +87,7 @@ def check_event_origin(event: object, function_arn: str, *, local: bool = False)
         raise InvalidRequest(
             f"not answered: the event's StackId {_quote_event_field(stack_id)} must start with {stack_arn_prefix}"
         )
+
     url = _parse_https_url(fields.get("ResponseURL"))
     if not (
         _LOOPBACK_HOST_PATTERN.fullmatch(url.netloc)
@@ -157,6 +160,7 @@ def send_response(
     backoff = 1.0
     rejections = 0
     attempts = 0
+
     while True:
         attempts += 1
         try:
@@ -165,9 +169,11 @@ def send_response(
         except (OSError, HTTPException, ValueError) as error:
             status = 0
             problem = _describe_error_without_url(error)
+
         if 200 <= status < 300:  # noqa: PLR2004 - These are HTTP's status codes for success.
             logger.info("sent the response to CloudFormation: %s", response.get("Status"))
             return True
+
         rejections += bool(status)
         problem = problem or f"HTTP status {status}"
         if rejections >= MAX_REJECTIONS or remaining() - RESERVED_LAMBDA_SECONDS <= backoff:
@@ -179,6 +185,7 @@ def send_response(
                 response.get("LogicalResourceId"),
             )
             return False
+
         logger.warning("CloudFormation did not get the answer yet: %s", problem)
         sleep(backoff)
         backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
@@ -233,6 +240,7 @@ def respond_to_event(
         "Reason": name_stack_in_reason(reason, context.invoked_function_arn),
         "PhysicalResourceId": physical_id,
     }
+
     send_response(
         event["ResponseURL"],
         {**response, "Data": data},

@@ -222,9 +222,11 @@ def build_patch(
         else:
             inline = [(entry.key, entry.value) for entry in database.iter_entries(bucket)]
             roots[bucket] = writer.write_branches_up_to_root(writer.write_leaves([*inline, *pairs]))
+
     buckets = {name: entry.value for name, entry in database.buckets.items()}
     buckets |= {name: _BUCKET_HEADER.pack(root, 0) for name, root in roots.items()}
     root = writer.write_branches_up_to_root(writer.write_leaves(sorted(buckets.items()), _BUCKET_FLAG))
+
     page_size = database.page_size
     head = b""
     for number in (0, 1):  # bolt stores a transaction in the meta page with its ID modulo 2.
@@ -235,6 +237,7 @@ def build_patch(
         head += (_PAGE_HEADER.pack(number, _META_FLAG, 0, 0) + meta + _compute_checksum(meta)).ljust(
             page_size, b"\0"
         )
+
     return Patch(head, database.page_count * page_size, bytes(writer.tail))
 
 

@@ -98,6 +98,7 @@ def read_key_page(etcd: EtcdClient, start: str, end: str) -> EncodedKeyPage:
     key_bytes = 0
     value_bytes = 0
     revision = 0
+
     while (
         next_key and len(rows) < PAGE_KEYS and key_bytes < PAGE_KEY_BYTES and value_bytes < PAGE_VALUE_BYTES
     ):
@@ -110,9 +111,11 @@ def read_key_page(etcd: EtcdClient, start: str, end: str) -> EncodedKeyPage:
             key_bytes += len(pair.key)
             value_bytes += len(pair.value)
             largest = max(largest, len(pair.key) + len(pair.value))
+
         next_key = response.kvs[-1].key + b"\0" if response.more else b""
         limit = max(1, min(MAX_RANGE_KEYS, 4 * len(response.kvs), RANGE_BYTES // largest))
         revision = response.header.revision
+
     return EncodedKeyPage(rows, encode_key(next_key), revision)
 
 
@@ -123,6 +126,7 @@ def measure_live_data(etcd: EtcdClient) -> LiveData:
     limit = FIRST_RANGE_KEYS
     keys = 0
     size = 0
+
     while True:
         response = _read_range(etcd, next_key, b"\0", limit)
         sizes = [pair.ByteSize() + ENTRY_OVERHEAD_BYTES for pair in response.kvs]
@@ -131,6 +135,7 @@ def measure_live_data(etcd: EtcdClient) -> LiveData:
         size = size + sum(sizes)
         if not response.more or size >= MEASUREMENT_BYTES or time.monotonic() >= deadline:
             return LiveData(total_keys, keys, size)
+
         next_key = response.kvs[-1].key + b"\0"
         limit = max(1, min(MEASUREMENT_RANGE_KEYS, 4 * len(sizes), RANGE_BYTES // max(sizes)))
 
@@ -158,6 +163,7 @@ def write_batch(etcd: EtcdClient, url: str, sha256: str) -> RejectedWrites:
     too_large = list[GuardedWrite]()
     writes = deserialize_writes(_download_batch(url, sha256))
     pending = list(group_writes(writes, TRANSACTION_KEYS, TRANSACTION_BYTES))
+
     while pending:
         group = pending.pop(0)
         response = _call_unless_too_large(etcd, "write keys", "Txn", _build_transaction(group))
@@ -171,6 +177,7 @@ def write_batch(etcd: EtcdClient, url: str, sha256: str) -> RejectedWrites:
             pending[:0] = group[:middle], group[middle:]
         else:
             too_large += group
+
     return RejectedWrites(_encode_truncated_keys(conflicting), _encode_truncated_keys(too_large))
 
 
@@ -222,6 +229,7 @@ def _download_batch(url: str, sha256: str) -> bytes:
             f"cannot download the planned writes from the stack's bucket ({error})",
             "check that the policy of the subnets' S3 endpoint allows s3:GetObject",
         ) from error
+
     if hashlib.sha256(content).hexdigest() != sha256:
         raise Refused("the planned writes in the stack's bucket were modified", "run the command again")
     return content

@@ -131,6 +131,7 @@ def parse_etcd_options(value: object) -> Options:
     """Parse options like ``max-txn-ops=1024 metrics=extensive``. Raise ValueError for the first invalid one."""
     if not isinstance(value, str):
         raise ValueError("must be text like max-txn-ops=1024")  # noqa: TRY004 - Every parser raises ValueError.
+
     options: dict[str, str] = {}
     for word in remove_option_punctuation(value).split():
         flag, _, text = word.partition("=")
@@ -139,10 +140,12 @@ def parse_etcd_options(value: object) -> Options:
             raise ValueError(f"has {name} twice: keep one of them")
         if not text or SUPPORTED_OPTIONS.keys() & re.findall(r"[,;]-*([a-z0-9-]+)=", text):
             raise ValueError("must have the form name=value, with spaces between the options")
+
         try:
             options[name] = str(SUPPORTED_OPTIONS[name].parser(text))
         except ValueError as problem:
             raise ValueError(f"has {name}, whose value {problem}") from problem
+
     return tuple(sorted(options.items()))
 
 

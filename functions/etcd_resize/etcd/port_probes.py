@@ -64,6 +64,7 @@ def _probe_connection(url: str, credentials: Credentials | None) -> PortProbe:
                 connection = cleanup.enter_context(
                     context.wrap_socket(connection, server_hostname=parts.hostname)
                 )
+
             # With TLS 1.3, a rejection arrives after the handshake, and only a read reveals it.
             with suppress(OSError):
                 connection.sendall(f"GET /version HTTP/1.0\r\nHost: {parts.netloc}\r\n\r\n".encode())
@@ -83,11 +84,13 @@ def _probe_client_port(url: str, credentials: Credentials | None, user: User | N
     probe = _probe_connection(url, credentials)
     if probe.connection not in {"accepted", "unknown"}:
         return probe
+
     if credentials:
         anonymous = _probe_connection(url, replace(credentials, certificate="", key=""))
         probe = replace(
             probe, requires_certificate={"accepted": False, "rejected": True}.get(anonymous.connection)
         )
+
     metrics = http_probes.fetch_http_page(url, "/metrics", credentials) or ""
     activity = parse_member_activity(metrics)
     probe = replace(
@@ -112,12 +115,14 @@ def _probe_authentication(probe: PortProbe, credentials: Credentials | None, use
             login_error = ""
         except grpc.RpcError as error:
             login_error = rpc_errors.describe_rpc_error(error)
+
     if rpc_errors.AUTH_DISABLED_MESSAGE in login_error:
         return replace(probe, has_authentication=False)
     if login_error and not rpc_errors.diagnose_auth_error(login_error, DUMMY_USER):
         return probe
     if read_error and not rpc_errors.needs_login(read_error, logged_in=False):
         return probe
+
     return replace(
         probe,
         has_authentication=True,

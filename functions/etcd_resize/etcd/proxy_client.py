@@ -161,6 +161,7 @@ class ProxyClient:
             instances,
             own_addresses,
         )
+
         while True:
             try:
                 response = self.invoke(to_arguments(event), timeout)

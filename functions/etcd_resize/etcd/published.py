@@ -96,6 +96,7 @@ def _iter_newer_releases(
     newest = releases.find_newer_patch_release(version, known) or version
     if not releases.uses_archives_by_default(newest):
         return
+
     minor, _, patch = newest.rpartition(".")
     number = int(patch) + (newest in known)
     missing = 0
@@ -119,9 +120,11 @@ def fetch_newer_releases_cached(version: str, timeout: float = math.inf) -> Arch
     current = parse_version(version)
     if current is None:
         return {}
+
     expires_at, cached = _release_cache.get(current[:2], (0.0, {}))
     if 0 < expires_at - time.time() <= CACHE_TTL_SECONDS:
         return cached
+
     archives = dict(cached)
     lifetime = CACHE_TTL_SECONDS
     known = {**cached, **releases.ARCHIVE_CHECKSUMS}
@@ -132,5 +135,6 @@ def fetch_newer_releases_cached(version: str, timeout: float = math.inf) -> Arch
         logger.warning("%s", reason)
         if archives != cached:
             lifetime = RESUME_AFTER_SECONDS
+
     _release_cache[current[:2]] = time.time() + lifetime, archives
     return archives

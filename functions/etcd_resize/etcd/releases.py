@@ -236,10 +236,12 @@ def _describe_incompatibility(new: Version, versions: Collection[Version]) -> st
         )
     if new[:2] > (lowest[0], lowest[1] + 1):
         return f"etcd {_format_version(new)} is more than one minor version above {_format_version(lowest)}"
+
     for older, newer in ((lowest, new), (new, highest)):
         series = MINOR_VERSIONS.get(newer[:2])
         if series and older[:2] < newer[:2] and older < series.min_upgrade_from:
             return f"etcd {_format_version(newer)} beside {_format_version(older)} {series.upgrade_risk}"
+
     series = MINOR_VERSIONS.get(new[:2])
     return f"etcd {_format_version(new)} {series.known_bug}" if series and new < series.first_safe else ""
 
@@ -344,6 +346,7 @@ def parse_checksums(text: str, version: str) -> dict[str, str]:
     entries = re.findall(r"^([0-9a-f]{64})\s+\*?(\S+)", text, re.MULTILINE)
     if not entries:
         raise ValueError("is not a list of SHA-256 checksums")
+
     by_architecture = {
         file.partition("-linux-")[2].partition(".")[0]: (file, checksum) for checksum, file in entries
     }
@@ -410,6 +413,7 @@ def choose_etcd_source(
         )
     else:
         name = DISTRIBUTION
+
     if name == DISTRIBUTION:
         return EtcdSource()
     if install_method == "archive" and (
@@ -445,6 +449,7 @@ def choose_release_for_snapshot(
     archives |= {
         name: _select_checksums("", by_architecture) for name, by_architecture in requested.published.items()
     }
+
     versions = {release: name for name in archives if (release := parse_version(name))}
     minor = min((release[:2] for release in versions if release[:2] >= version[:2]), default=None)
     if minor is None:
@@ -452,6 +457,7 @@ def choose_release_for_snapshot(
             f"it cannot be checked, because the sha256 of etcd {written_by} is not known",
             f"deploy a newer release of the stack, or set EtcdVersion={written_by}#sha256=...",
         )
+
     name = (
         written_by
         if written_by in archives

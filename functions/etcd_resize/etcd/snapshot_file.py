@@ -156,6 +156,7 @@ def recognize_other_backup_format(read: ReadAt, size: int) -> Refused | None:
                 f"it looks like {description}, and not like a snapshot",
                 f"download it, run {command}, and upload the snapshot that it contains",
             )
+
     if size % _SECTOR_BYTES:
         return None
     try:

@@ -31,11 +31,13 @@ def parse_status(text: str) -> InstanceStatus:
     """Parse the response of an agent of any release into the status of its instance."""
     if not text:
         return InstanceStatus()
+
     text = "".join(character for character in text if character.isprintable() or character == "\n")
     first_line, _, details = text.partition("\n")
     # The files come last. Up to release 0.12, the CA's file could have any text of the user between its blocks.
     fields = details.partition("\n-----BEGIN ")[0]
     evidence = _parse_evidence(fields)
+
     if first_line.startswith("ready ") and _is_complete(details, evidence.protocol):
         return replace(
             _parse_ready_status(evidence, first_line.removeprefix("ready "), fields),
@@ -49,6 +51,7 @@ def parse_status(text: str) -> InstanceStatus:
         return replace(evidence, state=INSTALLING, last_message=RUNNING_SCRIPTS_MESSAGE)
     if first_line == INSTALLING:
         return replace(evidence, state=INSTALLING)
+
     reason = "the response is incomplete" if first_line.startswith("ready ") else first_line
     return replace(
         evidence, state=UNKNOWN, last_message=reason.removeprefix("unknown: ")[:MAX_QUOTED_RESPONSE_LENGTH]
@@ -77,6 +80,7 @@ def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) ->
     lines = details.splitlines()
     exit_count = _find_integer(details, "joined")
     revision = _find_integer(details, "resting")
+
     return replace(
         evidence,
         state=READY,

@@ -63,6 +63,7 @@ def decode_document(data: bytes) -> bytes:
         if unpacked == data:
             break
         data = unpacked
+
     if _DESCRIBE_ATTRIBUTE_PATTERN.match(data):
         raise ValueError("is the output of describe-instance-attribute: pass only its UserData.Value")
     if len(data) > MAX_DOCUMENT_BYTES:
@@ -74,11 +75,13 @@ def decode_document(data: bytes) -> bytes:
         raise ValueError(
             "is UTF-16, which Windows PowerShell writes when it redirects output: save it as UTF-8"
         )
+
     try:
         data.decode()
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise ValueError(f"is not UTF-8 at line {line}: save it as UTF-8") from error
+
     data = data.removeprefix(codecs.BOM_UTF8)
     if b"\n" not in data:
         data = data.replace(b"\r", b"\n")  # Classic Mac OS ended lines with a carriage return.
@@ -374,6 +377,7 @@ def _find_unit_problems(document: Document) -> Iterator[Finding]:
     units = get_section_entries(document, "systemd", "units")
     stems = Counter(_get_entry_name(unit).rpartition(".")[0] for unit in units)
     all_units_text = str(units)
+
     for unit in units:
         name = _get_entry_name(unit)
         contents = unit.get("contents")
@@ -381,6 +385,7 @@ def _find_unit_problems(document: Document) -> Iterator[Finding]:
             yield "a name without a suffix like .service", "systemd.units", name, ""
         if name in {"etcd.service", "etcd2.service"} and contents and not unit.get("mask"):
             yield "a second etcd", "systemd.units", name, ", whose start would stop the member: remove it"
+
         lacks_install_section = unit.get("enabled") is True and contents and "[Install]" not in str(contents)
         # A timer with the same name can still start the unit, and so can another unit that names it.
         if (
@@ -394,6 +399,7 @@ def _find_unit_problems(document: Document) -> Iterator[Finding]:
                 name,
                 ", which does nothing without [Install]: add it to the unit",
             )
+
         if not all(
             _get_entry_name(dropin).endswith(".conf") for dropin in filter_json_objects(unit.get("dropins"))
         ):
@@ -408,15 +414,18 @@ def _find_storage_problems(document: Document, version: tuple[int, int]) -> Iter
             path = _get_entry_name(node)
             mode = node.get("mode")
             section = f"storage.{kind}"
+
             if path and not path.startswith("/"):
                 yield "a relative path", section, path, ""
             if kind == "links" and not node.get("target"):
                 yield "a link without a target", section, path, ""
+
             if mode in _MODES_MEANT_AS_OCTAL:
                 ending = f", which Ignition reads as a decimal number: write {int(str(mode), 8)}"
                 yield f"the mode {mode}", section, path, ending
             elif isinstance(mode, int) and not 0 <= mode <= max_mode:
                 yield f"the mode {mode}", section, path, f", of which Ignition takes only {mode & max_mode}"
+
             for source in filter_json_objects(
                 [node.get("contents"), *filter_json_objects(node.get("append"))]
             ):
@@ -540,6 +549,7 @@ def validate_ignition_document(base: bytes) -> None:
         raise InvalidRequest(f"BaseUserData is nested too deeply: it must be {expected}") from error
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise InvalidRequest(f"BaseUserData must be {expected}") from error
+
     units = [unit.get("name") for unit in get_section_entries(document, "systemd", "units")]
     merges_generated = any(map(_embeds_generated_user_data, filter_json_objects(config.get("merge"))))
     if (
@@ -548,8 +558,10 @@ def validate_ignition_document(base: bytes) -> None:
         or (replacement_url and "X-Amz-Signature=" in str(replacement_url))
     ):
         raise InvalidRequest(GENERATED_DOCUMENT_MESSAGE)
+
     if not re.fullmatch(r"3\.[0-6]\.0", version):
         raise InvalidRequest(f"BaseUserData is Ignition of version {version!r}: use 3.0.0 to 3.6.0")
+
     problems = [
         *find_ignition_problems(document, (3, int(version[2]))),
         *_find_duplicate_or_misnamed_entries(document),
@@ -586,9 +598,11 @@ def _find_duplicate_or_misnamed_entries(document: dict[str, Any]) -> Iterator[st
         f"the dropins of {unit.get('name')}": ("name", filter_json_objects(unit.get("dropins")))
         for unit in units
     }
+
     for path in [str(node.get("path") or "/") for node in nodes]:
         if (normal := posixpath.normpath(path)) != path:
             yield f"BaseUserData has the path {quote_value(path, 64)}, which Ignition refuses: write {normal}"
+
     for where, (key, entries) in lists.items():
         # The check of the schema reports the values of other types.
         names = [entry.get(key) for entry in entries if isinstance(entry.get(key), str | None)]

@@ -71,6 +71,7 @@ def parse_yaml(config: bytes) -> yaml.Node | None:
         ) from error
     except (yaml.YAMLError, RecursionError, ValueError) as error:
         raise InvalidRequest(f"BaseUserData is not valid YAML: {error}") from error
+
     if root is not None and not root.tag.endswith(":null") and not isinstance(root, yaml.MappingNode):
         raise InvalidRequest("BaseUserData must be a mapping of keys after #cloud-config")
     return root
@@ -88,6 +89,7 @@ def find_keys_ignored_by_coreos(nodes: list[yaml.Node | None], section: str = ""
     values: dict[str, list[yaml.Node | None]] = {}
     for key, value in (pair for mapping in mappings for pair in mapping.value):
         values.setdefault(key.value if isinstance(key, yaml.ScalarNode) else "?", []).append(value)
+
     if unknown := [
         key for key in values if key.replace("-", "_") not in ("<<", *_COREOS_KEYS[section].split())
     ]:
@@ -98,6 +100,7 @@ def find_keys_ignored_by_coreos(nodes: list[yaml.Node | None], section: str = ""
         )
         where = f" in {section}" if section else ""
         yield f"BaseUserData has {', '.join(unknown)}{where}, which coreos-cloudinit would ignore: {remedy}"
+
     for key, child_nodes in values.items():
         if (path := f"{section}.{key}".replace("-", "_").removeprefix(".")) in _COREOS_KEYS and path:
             yield from find_keys_ignored_by_coreos(child_nodes, path)

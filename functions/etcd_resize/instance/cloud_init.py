@@ -86,6 +86,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         )
     if base and not spec.already_validated:
         base_user_data.validate_cloud_init_document(base)
+
     upgrade_hour = _UPGRADE_HOURS[instance_files.get_maintenance_slot(spec) % len(_UPGRADE_HOURS)]
     script = join_lines(
         "#cloud-boothook\n#!/bin/sh",
@@ -98,6 +99,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         ),
         f"{_RUN_BEFORE_CLOUD_FINAL} systemctl enable --now {' '.join(instance_files.ENABLED_UNITS)}",
     ).encode()
+
     return (
         base_user_data.build_multipart(
             base_user_data.wrap_as_mime_part(base),
@@ -137,6 +139,7 @@ def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
             spec, ETCD_UNIT, spec.build_etcd_environment(), launcher_path, etcd_path
         ),
     }
+
     if spec.release:
         files |= {
             f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}": _ETCD_UNIT_FILE,
@@ -150,6 +153,7 @@ def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
             "-c",
             _APT_INSTALL_COMMAND.format(wait=_APT_OPTIONS, packages=" ".join(_list_etcd_packages(base))),
         ]
+
     return files | {
         f"{SYSTEMD_UNIT_DIR}/{name}": text
         for name, text in instance_files.render_agent_and_etcd_install_units(spec, install).items()

@@ -69,6 +69,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         )
     if base and not spec.already_validated:
         base_user_data.validate_coreos_cloud_config(base)
+
     return join_lines(
         "#!/bin/bash",
         "umask 022",
@@ -117,6 +118,7 @@ def _build_first_boot_files(spec: MemberSpec) -> dict[str, str]:
         "NO_PROXY": "*",
     }
     refused_options = {"config.file": "which would replace what the stack sets: remove it"}
+
     return {
         f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d/98-etcd-resize.conf": _DROP_IN,
         f"{INSTANCE_CONFIG_DIR}/coreos.sh": read_program("coreos.sh"),

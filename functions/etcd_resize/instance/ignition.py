@@ -61,11 +61,13 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             "EtcdRelease does not work with Dialect=ignition, whose etcd is a container: leave it empty, and set"
             " EtcdVersion or EtcdImage"
         )
+
     environment = spec.build_etcd_environment(DATA_DIR, CONTAINER_CERTIFICATE_DIR)
     for name, value in environment.items():
         # Flatcar's wrapper writes the variables into a file, one per line.
         if "\n" in value or "\r" in value:
             raise InvalidRequest(f"{name} has a line break, which Flatcar cannot pass to etcd")
+
     source = {"ETCD_SSL_DIR": INSTANCE_CONFIG_DIR} if spec.ca_certificate else {}
     source |= {"ETCD_IMAGE": spec.image} if spec.image else {}
     enforced = {
@@ -75,6 +77,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
     }
     # podman and Flatcar's wrapper need root, whichever user the unit in BaseUserData names.
     contents = instance_files.render_etcd_environment_drop_in(enforced | source) + "User=\nGroup=\n"
+
     pull = _PULL_COMMAND.format(image=spec.image) if spec.image else "true"
     weekday = _WEEKDAYS[instance_files.get_maintenance_slot(spec) % len(_WEEKDAYS)]
     install = [
@@ -83,6 +86,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         f"sh {INSTANCE_CONFIG_DIR}/container.sh {weekday} && {{ {pull}; }}",
     ]
     units = instance_files.render_agent_and_etcd_install_units(spec, install)
+
     stack_document = {
         "ignition": {"version": SPEC_VERSION},
         "storage": _build_storage_section(spec, environment),
@@ -100,6 +104,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             ]
         },
     }
+
     if base and not spec.already_validated:
         base_user_data.validate_ignition_document(base)
     merge = [
@@ -139,8 +144,10 @@ def _build_storage_section(spec: MemberSpec, environment: Mapping[str, str]) -> 
     )
     texts[f"{INSTANCE_CONFIG_DIR}/container.sh"] = read_program("container.sh")
     files = [_build_file_entry(path, text) for path, text in texts.items()]
+
     if not spec.image:
         return {"files": [_build_file_entry(PROFILE_PATH, render_etcdctl_shell_profile(spec)), *files]}
+
     # Flatcar ships etcdctl, but Fedora CoreOS has only the one in the container.
     env_options = [
         f"--env={variable}"
@@ -148,6 +155,7 @@ def _build_storage_section(spec: MemberSpec, environment: Mapping[str, str]) -> 
     ]
     command = " ".join(["sudo", *_CONTAINER_ETCDCTL[:3], *env_options, *_CONTAINER_ETCDCTL[3:]])
     alias = f"command -v etcdctl >/dev/null || alias etcdctl='{command}'\n"
+
     return {
         "directories": [{"path": data_dir, "mode": 0o700}],
         "files": [

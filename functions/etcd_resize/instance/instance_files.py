@@ -208,6 +208,7 @@ def build_agent_files(
     options = (
         _ALWAYS_REFUSED_OPTIONS if spec.lenient else {**REFUSED_OPTIONS, **stack_options, **(refused or {})}
     )
+
     data_dir = environment["ETCD_DATA_DIR"]
     address = spec.identity.address
     contents = {
@@ -229,6 +230,7 @@ def build_agent_files(
             }
         ),
     }
+
     files = {f"{INSTANCE_CONFIG_DIR}/{name}": text for name, text in contents.items()}
     return {JOURNAL_CONFIG_PATH: _JOURNAL_CONFIG, **files}
 
@@ -264,6 +266,7 @@ def build_agent_files_with_etcd_wrapper(
         if name != "ETCD_FORCE_NEW_CLUSTER"
     ]
     wrapper_settings = {"NEVER": " ".join(UNSET_VARIABLES), "REPLACED": " ".join(replaced_flags)}
+
     return {
         f"{INSTANCE_CONFIG_DIR}/defaults": "".join(
             f"{_build_option_pattern(name)} {name}={value}\n" for name, value in overridable.items()
@@ -320,6 +323,7 @@ def render_first_boot_script(
     settings_path = f"{INSTANCE_CONFIG_DIR}/settings"
     writes = (render_write_file_command(path, text) for path, text in files.items() if path != settings_path)
     setup_commands = "\n".join([*writes, *commands])
+
     return f"""\
 {base_user_data.SCRIPT_MARKER} It makes the instance ready to become a member.
 put() {{ mkdir -p "${{1%/*}}" && cat >"$1.new" && chmod "$2" "$1.new" && mv "$1.new" "$1"; }}

@@ -64,6 +64,7 @@ def check_urls_reachable(urls: Iterable[str]) -> None:
                 raise Refused(
                     f"S3 keeps failing to serve the bucket ({error})", RETRY_LATER_REMEDY
                 ) from error
+
             subnets = f"from the subnets {os.environ['SUBNETS']}"
             if _PRESIGNED_URL_MARKER in url:
                 remedy = "set RouteTableIds to their route tables, or correct the policy of their S3 endpoint"
@@ -148,16 +149,20 @@ def look_up_names(
     """
     attempts: dict[str, list[Future[list[str]]]] = {name: [] for name in names}
     lookups = dict.fromkeys(names, NameLookup())
+
     for number in range(LOOKUP_ATTEMPTS):
         if not (unresolved := [name for name, lookup in lookups.items() if not lookup.addresses]):
             break
         sleep(LOOKUP_PAUSE_SECONDS if number else 0.0)
+
         pool = ThreadPoolExecutor(len(unresolved), thread_name_prefix="lookups")
         for name in unresolved:
             attempts[name].append(pool.submit(resolve, name))
         pool.shutdown(wait=False)
+
         wait([attempts[name][-1] for name in unresolved], LOOKUP_TIMEOUT_SECONDS)
         lookups |= {name: _summarize_attempts(attempts[name]) for name in unresolved}
+
     return lookups
 
 

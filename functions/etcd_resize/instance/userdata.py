@@ -97,6 +97,7 @@ def encode(dialect: str, document: bytes, available_bytes: int) -> str:
         # With mtime=0, the same document always gives the same bytes. Otherwise, every Update would look like a
         # change.
         candidates.append(gzip.compress(document, mtime=0))
+
     fitting = [
         candidate
         for candidate in candidates
@@ -108,6 +109,7 @@ def encode(dialect: str, document: bytes, available_bytes: int) -> str:
             f"it has {len(smallest)} bytes, EC2 allows {MAX_USER_DATA_BYTES};"
             f" in base64 it has {_get_base64_length(smallest)}, the response has room for {max(available_bytes, 0)}"
         )
+
     return base64.b64encode(fitting[0]).decode()
 
 

@@ -56,6 +56,7 @@ def survey_old_members(context: MaintenanceContext) -> AdoptionSurvey:
     gateway = _connect_to_own_members(context.stack)
     view = gateway.view()
     state = stack.state
+
     old_members = list_old_members(view, state)
     blocker = find_removal_blocker(view, state)
     own_voters = [voter for voter in view.voters if voter not in old_members]
@@ -64,6 +65,7 @@ def survey_old_members(context: MaintenanceContext) -> AdoptionSurvey:
         (settings.get("AutoCompactionMode", ""), settings.get("AutoCompactionRetention", ""))
         for settings in (managed.launch_settings for managed in state.members)
     }
+
     return AdoptionSurvey(
         _examine_old_members(stack, gateway, old_members) if old_members else (),
         len(own_voters),
@@ -80,10 +82,12 @@ def _examine_old_members(
     """Measure the client traffic of each member, and find out whether an agent of this project runs beside it."""
     identities = {member.id: build_member_identity(stack.cluster, member) for member in members}
     statuses = stack.services.proxy.get_instance_statuses(identities.values())
+
     readings = [_read_activity(gateway, members)]
     for seconds in (HEALTH_CHECK_SECONDS, CLIENT_WINDOW_SECONDS):
         stack.services.clock.sleep(seconds)
         readings.append(_read_activity(gateway, members))
+
     return tuple(
         OldMember(
             member,

@@ -44,9 +44,11 @@ def list_users_and_access_gaps(context: MaintenanceContext) -> operations.UserLi
     accounts, _ = _read_users_and_roles(context)
     issued = context.stack.services.state_store.read_client_certificate_registry(context.stack.prefix)
     has_kubernetes = any(context.gateway.first_keys(users.encode_key_ranges(clients.KUBERNETES_KEY_RANGES)))
+
     # These keys are reported under LockedOut.
     kubernetes = users.UserAccount("Kubernetes", (), clients.KUBERNETES_KEY_RANGES)
     ranges = users.find_root_only_key_ranges([*accounts, kubernetes])
+
     unowned = list[str]()
     while ranges and len(unowned) < MAX_UNOWNED_PREFIXES:
         keys = context.gateway.first_keys(ranges)
@@ -57,6 +59,7 @@ def list_users_and_access_gaps(context: MaintenanceContext) -> operations.UserLi
         ]
         unowned += [prefix for prefix, _ in remainders]
         ranges = [remaining_range for _, remaining_range in remainders]
+
     return {
         "Authentication": "enabled" if context.gateway.asks_for_users() else "disabled",
         "Users": {account.name: account.access_description for account in accounts},
@@ -110,6 +113,7 @@ def enable_authentication(context: MaintenanceContext) -> operations.Authenticat
         raise Refused(f"{condition}, the functions need a user", "set EtcdUser and EtcdPasswordSecret first")
     if context.gateway.asks_for_users():
         return {"Authentication": "enabled"}
+
     rescuer = User(RESCUE_USER, secrets.token_hex())
     password = (
         context.stack.services.secrets.read_password(settings.secret)
@@ -128,6 +132,7 @@ def enable_authentication(context: MaintenanceContext) -> operations.Authenticat
         *users.plan_ensure_root_user(function_user, password, accounts),
     ]
     context.gateway.auth(*calls)
+
     context.gateway.auth(("AuthEnable", {}), changes=False)  # This call is safe to repeat.
     try:
         context.gateway.auth(("UserList", {}), changes=False)
@@ -138,6 +143,7 @@ def enable_authentication(context: MaintenanceContext) -> operations.Authenticat
         raise error.with_context(
             "authentication is disabled again, because etcd rejected the functions"
         ) from error
+
     context.stack.services.clock.sleep(LOGIN_GRACE_SECONDS)
     # A leftover user is harmless, because its password is random and is not stored.
     with suppress(Retryable):

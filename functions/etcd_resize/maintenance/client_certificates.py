@@ -79,6 +79,7 @@ def handle_client_certificate_request(
         return {
             "Refused": "the stack's functions do not understand this request: run etcd-resize deploy first"
         }
+
     stack = ManagedStack(services, request.stack)
     try:
         stack.reload()
@@ -87,6 +88,7 @@ def handle_client_certificate_request(
                 "a cluster without TLS has no certificates",
                 "give each client a user with etcd-resize user add",
             )
+
         logger.info("client %s %r of %s", route.operation.wire_name, request.name, stack.prefix)
         return to_dict(route.handler(_Context(stack, authority, budget), from_dict(route.operation, event)))
     except EtcdResizeError as reason:
@@ -223,6 +225,7 @@ def _revoke_certificates_and_distribute_crl(
                 selected.clear()
                 return clients
             raise
+
         return decisions.mark_certificates_revoked(
             clients,
             selected,

@@ -88,6 +88,7 @@ class Defragmentation:
             max_rejections=MAX_MAINTENANCE_REJECTIONS,
             explain_start=partial(explain_pending_start, context.stack),
         )
+
         try:
             with self._gate:
                 view = loop.run(context.read_view, self._plan_next_steps)

@@ -39,6 +39,7 @@ class NameCheck:
         self._previous = NameHistory()
         self._failure = ""
         self._task = None
+
         if not observed.state.dns_names:
             return
         try:
@@ -68,6 +69,7 @@ class NameCheck:
                 return
             if evidence.offers_addresses and not evidence.is_applicable:
                 return  # No client was ever given these names.
+
             evidence = self._evidence = self._add_records(evidence)
             served = dns_check.select_names_to_look_up(evidence, self._clock.time())
             # Lambda resumes an abandoned task in a later invocation, when its list of records is outdated.
@@ -121,12 +123,14 @@ def record_published_names(stack: ManagedStack, served_names: Collection[str], *
     now = stack.services.clock.time()
     if not state.dns_names:
         return
+
     zone, domain = state.dns_names[0].place
     try:
         previous = stack.services.state_store.read_health_history(stack.prefix).names
     except Refused as error:
         logger.warning("cannot read the history of the names: %s", error)
         return
+
     history = replace(
         previous.with_resolved_domain(domain) if has_resolved else previous,
         listed={name: entry for name, entry in previous.listed.items() if name in served_names},

@@ -39,9 +39,11 @@ def _publish_voters(stack: ManagedStack, state: State, view: ClusterView) -> boo
     tls = stack.settings.tls_settings is not None
     zone = stack.services.open_hosted_zone(members[0].zone)
     existing = zone.list_records(members[0].domain)
+
     # Each event and each recovery writes the state before it changes anything.
     if stack.services.stacks.describe(stack.name).status.is_changing or stack.state != state:
         return False
+
     staying_names = [entry.partition("@")[0] for entry in state.reconciled_member_lists[0]]
     addresses = view.voter_hosts & state.addresses
     changes = dns.exclude_edited_records(
@@ -50,6 +52,7 @@ def _publish_voters(stack: ManagedStack, state: State, view: ClusterView) -> boo
         existing,
         tls=tls,
     )
+
     if changes.missing or changes.wrong or changes.obsolete:
         logger.info("publishing %s, because an earlier attempt has failed", ", ".join(sorted(addresses)))
         zone.change_records((*changes.missing, *changes.wrong), changes.obsolete)

@@ -72,11 +72,13 @@ def _run_automatic_action_if_safe(
         )
     if report.view is None:
         return AutomationStatus(Wait("nobody", "no member answers, so nothing is done automatically"))
+
     causes: dict[Topic, WaitCause] = {Topic.SNAPSHOT: "snapshot", Topic.HISTORY: "history"}
     for topic, cause in causes.items():
         if topic in report.observed.unknown:
             reason = f"{topic} is unknown, so nothing is done automatically"
             return AutomationStatus(Wait(cause, reason), alarm=alarm)
+
     try:
         return act(report.view)
     except Refused as error:
@@ -106,6 +108,7 @@ def heal_dead_member(
         current = compute_current_outages(now, view, desired_members, previous)
         if current.members:
             current = record_starting_members(current, assess_cluster(build_document(report)), now)
+
         healing = HealingState(
             now=now,
             view=view,
@@ -121,6 +124,7 @@ def heal_dead_member(
             divergences=report.observed.comparison.divergences,
             is_key_unusable=report.observed.is_key_unusable,
         )
+
         plan = plan_healing(healing, replace_after)
         step = _choose_admitted_step(stack, view, plan.steps)
         if isinstance(step, StartInstance | RebootInstance):
@@ -132,6 +136,7 @@ def heal_dead_member(
                 for outage in current.members
             )
             current = replace(current, members=members)
+
         # Record the step first, so that it happens only once, even if this function ends now or another invocation
         # is running.
         if (
@@ -140,9 +145,11 @@ def heal_dead_member(
             and not services.state_store.write_member_outages(prefix, current)
         ):
             return AutomationStatus(HANDLED_BY_ANOTHER_RUN)
+
         if step and not read_only:
             logger.info("%s", plan)
             _start_healing_step(stack, step, healing)
+
         retirement_warnings = tuple(
             describe_scheduled_stop(desired, stop_date)
             for desired in desired_members
@@ -157,6 +164,7 @@ def heal_dead_member(
             for desired in desired_members
             if healing.lacks_capacity(desired)
         )
+
         obstacle = find_self_update_problem(healing.stack)
         is_blocked = bool(obstacle or healing.is_key_unusable) or (
             isinstance(step, Wait) and step.cause in {FAILED_ZONE_CAUSE, DIVERGED_CAUSE}
@@ -272,6 +280,7 @@ def replace_outdated_members_if_due(
         now = services.clock.time()
         managed_members = report.observed.state.members
         newest = services.images.get_newest_image_id(stack.name, bypass_cache=is_in_refresh_window(now, hour))
+
         refreshing = RefreshState(
             now=now,
             view=view,
@@ -289,6 +298,7 @@ def replace_outdated_members_if_due(
             divergences=report.observed.comparison.divergences,
             is_key_unusable=report.observed.is_key_unusable,
         )
+
         plan = plan_refresh(refreshing, days, hour)
         step = plan.steps[0] if plan.steps else None
         if isinstance(step, ReplaceAllMembers) and not read_only:
@@ -296,6 +306,7 @@ def replace_outdated_members_if_due(
             # invocation is running.
             if not services.state_store.write_last_instance_refresh(prefix, build_refresh_record(refreshing)):
                 return AutomationStatus(HANDLED_BY_ANOTHER_RUN)
+
             logger.info("%s", plan)
             replacement = build_replacement_parameters(stack, refreshing.stack)
             try:
@@ -308,12 +319,14 @@ def replace_outdated_members_if_due(
                 )
                 if not wait_step or replacement.items() <= current_stack.parameters.items():
                     raise
+
                 # Another update started first, so nothing was attempted. The record must be read again before the
                 # conditional write can reset it.
                 services.state_store.read_last_instance_refresh(prefix)
                 services.state_store.write_last_instance_refresh(prefix, last)
                 return AutomationStatus(wait_step)
             return AutomationStatus(step)
+
         obstacle = find_self_update_problem(refreshing.stack, REFRESH_PARAMETER)
         return AutomationStatus(step, (obstacle,) if obstacle else (), has_refresh_failed(refreshing))
 

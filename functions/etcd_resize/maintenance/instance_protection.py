@@ -40,10 +40,12 @@ def _reconcile_protection(stack: ManagedStack) -> None:
     state, version = services.state_store.read_state(stack.prefix)
     if state.deleting or is_recovery_pending(state):
         return
+
     for managed in find_current_members(state):
         try:
             if not managed.protected or services.instances.is_fully_protected(managed.instance):
                 continue
+
             status = services.stacks.describe(stack.name).status
             # In any other status, CloudFormation may be about to terminate an instance.
             is_idle = status.is_complete and status.has_cluster
@@ -54,6 +56,7 @@ def _reconcile_protection(stack: ManagedStack) -> None:
                 or services.state_store.read_state(stack.prefix)[1] != version
             ):
                 return
+
             logger.warning("restoring the protection of %s (%s)", managed.name, managed.instance)
             services.instances.protect(managed.instance)
         except EtcdResizeError as error:  # An instance that no longer exists must not hide the others.

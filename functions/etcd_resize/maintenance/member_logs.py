@@ -72,6 +72,7 @@ def _check_agent_can_upload_log(stack: ManagedStack, member: DesiredMember) -> N
     """Raise Refused, with the alternatives that the user has, if the instance's agent cannot upload its log."""
     status = stack.services.proxy.get_instance_statuses([member.identity])[member.identity]
     label = f"the instance {member.instance} of {member.name}"
+
     if not status.is_known:
         symptom = (
             "does not answer" if status.state == UNREACHABLE else "gives an answer that is not understood"
@@ -81,6 +82,7 @@ def _check_agent_can_upload_log(stack: ManagedStack, member: DesiredMember) -> N
             "etcd-resize status shows whether it runs, and aws ec2 get-console-output --latest --instance-id"
             f" {member.instance} shows its console",
         )
+
     if not status.supports_log_upload:
         raise Refused(
             f"{label} was launched by an earlier release, whose agent cannot send its log",
@@ -124,6 +126,7 @@ class LogSaver:
             is_first_view=self._is_first_view,
         )
         self._is_first_view = False
+
         for member in members:
             if member in self._attempted:
                 continue

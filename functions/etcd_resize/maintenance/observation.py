@@ -91,6 +91,7 @@ def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Obse
                 gateway, replace(observed, problem=problem, no_member_responds=True)
             )
         return replace(observed, problem=error.problem, locked_out=isinstance(error, LockedOut))
+
     view = result.view
     observed = replace(observed, instance_statuses=statuses)
     if state.cluster_id != view.cluster_id:
@@ -98,6 +99,7 @@ def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Obse
         other_id = format_hex_id(view.cluster_id)
         difference = f"the cluster {other_id} answers, but the stored ID of {observed.cluster} is {own_id}"
         return replace(observed, problem=Problem("foreign", difference), foreign_view=view)
+
     return replace(
         observed,
         view=view,
@@ -119,6 +121,7 @@ def _add_metrics_without_view(gateway: Gateway, observed: Observations) -> Obser
     except EtcdResizeError as error:
         logger.warning("cannot read the metrics of the members: %s", error)
         return observed
+
     identities = [managed.identity for managed in observed.state.members]
     metrics = {
         identity.address: metrics_by_url[identity.client_url]
@@ -127,6 +130,7 @@ def _add_metrics_without_view(gateway: Gateway, observed: Observations) -> Obser
     }
     if not metrics:
         return observed
+
     # The ID of a member that does not respond is unknown, so its name stands in for the ID.
     names = {
         metrics[identity.address].member_id if identity.address in metrics else identity.name: identity.name
@@ -190,6 +194,7 @@ def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, s
     view = observed.view or observed.foreign_view
     if state.recovery.unfinished or not (view or observed.no_member_responds):
         return observed
+
     state_store = stack.services.state_store
     try:
         previous = state_store.read_health_history(stack.prefix)
@@ -199,6 +204,7 @@ def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, s
         store = store and isinstance(error, MalformedRecord)
         previous = HealthHistory()
         observed = observed.with_unknown(Topic.HISTORY, error.problem.text)
+
     links = observed.links if observed.view else None
     build_history = partial(
         update_history, previous, observed.now, observed.state.cluster_id, links, observed.metrics.values()
@@ -207,6 +213,7 @@ def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, s
     # Most checks find no dropout, and need not read the planned restarts.
     if any(observed.now in member.dropouts for member in history.members.values()):
         history = build_history(restarted=_list_restarted_members(stack, observed.now))
+
     comparison = compare_and_confirm(
         stack,
         ComparisonInput(
@@ -218,6 +225,7 @@ def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, s
         ),
     )
     history = replace(history, divergences=comparison.divergences, names=previous.names)
+
     if store and history != previous:
         try:
             if not state_store.write_health_history(stack.prefix, history):

@@ -50,11 +50,13 @@ def find_paused_clusters(store: KeyValueStore, *, delete_resumed: bool) -> tuple
     except (Refused, Retryable) as error:
         logger.warning("cannot read which Patroni clusters are paused: %s", error)
         return None
+
     try:
         for record in resumed[:MAX_DELETIONS] if delete_resumed else ():
             store.delete_key(record)
     except (Refused, Retryable) as error:
         logger.warning("cannot delete the record of a resumed Patroni cluster: %s", error)
+
     return tuple(paused)
 
 

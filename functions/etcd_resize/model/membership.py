@@ -581,11 +581,13 @@ def build_cluster_view(listed_members: tuple[Member, ...], probes: Mapping[str, 
     probes_by_id = {probe.member_id: probe for probe in probes.values() if isinstance(probe, Probe)}
     if not listed_members:
         raise Retryable("only learners answer, and a learner cannot list the members")
+
     members = tuple(
         replace(member, health=_get_member_health(member, probes_by_id, probes)) for member in listed_members
     )
     labels_by_id = {member.id: member.label for member in members}
     alarms = {alarm for probe in probes_by_id.values() for alarm in _parse_alarms(probe, labels_by_id)}
+
     return ClusterView(
         cluster_id=next(iter(probes_by_id.values())).cluster_id,
         members=members,

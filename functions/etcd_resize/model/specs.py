@@ -172,6 +172,7 @@ class MemberSpec:
             "CLIENT_CERT_AUTH": "true",
         }
         crl_path = f"{folder}/{CRL_FILE}"
+
         return {
             **{f"ETCD_{name}": value for name, value in common.items()},
             "ETCD_CLIENT_CERT_AUTH": str(self.client_cert_auth).lower(),

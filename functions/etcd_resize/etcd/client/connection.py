@@ -202,6 +202,7 @@ def create_client(
             "cert_key": credentials.key,
             "cert_cert": credentials.certificate,
         }
+
     # Otherwise, gRPC treats a host named unix or xds as a scheme.
     host = f"dns://{name_server}/{parts.hostname}"
     return _InMemoryTlsClient(

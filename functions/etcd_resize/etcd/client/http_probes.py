@@ -35,8 +35,10 @@ def create_tls_context(credentials: Credentials) -> ssl.SSLContext:
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # Like etcd, trust an intermediate CA without its root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+
     if not credentials.certificate:
         return context
+
     # The ssl module can load a key only from a file, so use a file without a name, which disappears when it is closed.
     # Some builds of Python lack os.memfd_create.
     with tempfile.TemporaryFile("w", encoding="utf-8") as file:

@@ -62,6 +62,7 @@ class MembershipCalls(ClusterSession):
             f"promote {learner.label}", lambda voter: voter.commit_noop_entry(CHANGE_TIMEOUT_SECONDS)
         )
         required_index = required_index or new_index
+
         deadline = time.monotonic() + CATCH_UP_TIMEOUT_SECONDS
         while True:
             status = self._read_raft_status(learner)
@@ -71,6 +72,7 @@ class MembershipCalls(ClusterSession):
             if time.monotonic() >= deadline:
                 break
             time.sleep(CATCH_UP_POLL_INTERVAL_SECONDS)
+
         reason, remedy = (
             ("is still catching up with the leader", "use a faster InstanceType, or reduce the write load")
             if is_receiving

@@ -45,12 +45,14 @@ def diagnose_auth_error(message: str, user: User | None) -> Problem | None:
     """Return a problem if the error message means that etcd rejects the user, or None for any other error."""
     if NO_USER_MESSAGE in message and user is None:
         return Problem("login", "etcd asks for a user and a password", "set EtcdUser and EtcdPasswordSecret")
+
     if user and LOGIN_FAILED_MESSAGE in message:
         remedy = (
             "correct EtcdUser or its secret, or let an administrator change the password"
             " (docs/guides/etcd-auth.md)"
         )
         return Problem("password", f"etcd does not accept the user {user.name} with this password", remedy)
+
     if any(text in message for text in _FORBIDDEN_MESSAGES):
         name = user.name if user else "the function"
         return Problem(

@@ -77,6 +77,7 @@ class ClusterSession:
         self._credentials = credentials
         self._user = user
         self._interceptor = TokenInterceptor()
+
         self.own_addresses: Collection[str] | None = None
         """The addresses of the stack's members, whose DNS names are neither probed nor listed in a view."""
         self._discovered_endpoints: tuple[str, ...] = ()
@@ -106,17 +107,20 @@ class ClusterSession:
             probes = self._probe_endpoints_and_log_in_if_needed(probes)
         if cluster_id:
             probes |= self._probe_hanging_endpoints_with_own_tokens(probes)
+
         reference = choose_reference_probe(probes, self._seed_endpoints, cluster_id)
         members = tuple(
             omit_advertised_name(member, self.own_addresses)
             for member in select_newest_member_list(mask_other_clusters(probes, reference))
         )
+
         for url, member_id in ((url, member.id) for member in members for url in member.client_urls):
             # A new member has started at this URL.
             if self._removed_id_by_url.get(url, member_id) != member_id:
                 del self._removed_id_by_url[url]
         self._discovered_endpoints = tuple(url for member in members for url in member.client_urls)
         self._learner_urls = {url for member in members if member.is_learner for url in member.client_urls}
+
         probes |= self._probe_endpoints_and_log_in_if_needed(
             url for url in self._discovered_endpoints if url not in probes
         )
@@ -125,6 +129,7 @@ class ClusterSession:
         self._member_id_by_url |= {
             url: probe.member_id for url, probe in probes.items() if isinstance(probe, Probe)
         }
+
         view = replace(build_cluster_view(members, probes), outsiders=outsiders)
         self._members = view.members
         self._healthy_voters = tuple(
@@ -133,6 +138,7 @@ class ClusterSession:
                 key=lambda member: member != view.leader,
             )
         )
+
         if not all(member.health.serving for member in view.members):
             self._send_raft_noop_to_wake_stalled_members()
         return view
@@ -158,6 +164,7 @@ class ClusterSession:
         are skipped. Raises Refused if etcd rejects the user.
         """
         probes = self._probe_in_parallel(url for url in urls if url not in self._removed_id_by_url)
+
         if self._user:
             logged_in = bool(self._interceptor.token)
             urls_needing_login = [
@@ -180,6 +187,7 @@ class ClusterSession:
                         connection = self._get_connection(url)
                         connection.interceptor.token = connection.authenticate(self._user)
                         probes[url] = self._probe_endpoint(url)
+
         for probe in probes.values():
             if auth_problem := diagnose_auth_error(get_probe_problem(probe), self._user):
                 has_quorum = any(self._pool.map(self._try_detect_authentication, probes))
@@ -245,6 +253,7 @@ class ClusterSession:
         if is_learner:
             has_responded = url in self._member_id_by_url
             timeout = LEARNER_PROBE_TIMEOUT_SECONDS if has_responded else LOADING_PROBE_TIMEOUT_SECONDS
+
         try:
             status = connection.read_status(timeout, may_be_starting=is_learner)
         except grpc.RpcError as status_error:
@@ -252,6 +261,7 @@ class ClusterSession:
             if is_learner:
                 self._connections.pop(url).close()
             return describe_rpc_error(status_error)
+
         problem = ""
         read_seconds = 0.0
         if not status.isLearner:
@@ -260,6 +270,7 @@ class ClusterSession:
             read_seconds = time.perf_counter() - start_time
             if self._user is None and "permission denied" in problem:
                 problem = ""  # etcd can only deny a permission if it has a quorum.
+
         try:
             # A member list that is read right after a linearizable read from the same member is as up to date as
             # that read.
@@ -269,6 +280,7 @@ class ClusterSession:
         except grpc.RpcError as list_error:
             raw_members = []  # A learner cannot list the members.
             problem = problem or ("" if status.isLearner else describe_rpc_error(list_error))
+
         return build_probe(status, raw_members, problem, read_seconds)
 
     def _try_log_in(self, user: User, urls: Iterable[str] = ()) -> str:
@@ -283,6 +295,7 @@ class ClusterSession:
         for url in dict.fromkeys((*map(self._get_member_url, self._healthy_voters), *urls)):
             if url in self._removed_id_by_url:
                 continue
+
             try:
                 self._interceptor.token = self._get_connection(url).authenticate(user)
             except grpc.RpcError as problem:
@@ -294,6 +307,7 @@ class ClusterSession:
                     return ""
             else:
                 return ""
+
         return f"{user.name} cannot log in, which needs a quorum: {reason}"
 
     def _keep_tokens_except_at(self, urls: Collection[str]) -> None:

@@ -77,11 +77,13 @@ class UserCalls(ClusterSession):
             return None
         if old_voters := [voter for voter in self._healthy_voters if releases.is_3_4(voter.health.version)]:
             return old_voters[0]
+
         # etcd raises the cluster's version only after it has seen a newer version on every member.
         page = fetch_http_page(self._get_member_url(self._healthy_voters[0]), "/version", self._credentials)
         cluster_version = re.search(r'"etcdcluster":"([^"]*)"', page or "")
         if cluster_version and releases.is_newer_than_3_4(cluster_version[1]):
             return None
+
         labels = [
             member.label for member in self._members if not releases.is_newer_than_3_4(member.health.version)
         ]

@@ -45,6 +45,7 @@ def build_document(report: HealthCheck) -> HealthReport:
     view = report.view
     warnings = _collect_all_warnings(report)
     state = observed.state
+
     return HealthReport(
         text=tuple(format_report_lines(report)),
         cluster=observed.cluster,
@@ -165,6 +166,7 @@ def format_report_lines(report: HealthCheck) -> list[str]:
         if status.step
     ]
     version_lines = [f"etcd {newer} is a newer patch release"] if newer else []
+
     lines = (
         *_format_image_ages(report),
         *version_lines,

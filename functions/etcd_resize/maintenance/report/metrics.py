@@ -86,6 +86,7 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
     observed = report.observed
     view = report.view
     has_leader = bool(view and view.has_quorum and view.leader)
+
     yield Metric("HasLeader", "Count", float(has_leader))
     yield Metric("MembersHealthy", "Count", sum(member.healthy for member in members))
     # If no member responds, all members count as unhealthy.
@@ -101,9 +102,11 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
     yield Metric("DisksLow", "Count", sum(bool(member.describe_low_disk()) for member in observed.evidence))
     yield Metric("Ghosts", "Count", len(report.unexpected_members))
     yield Metric("EtcdAlarms", "Count", len(view.alarms) if view else 0)
+
     if members:
         yield Metric("QuotaUsed", "Percent", max(member.quota_used for member in members) * 100)
         yield Metric("LagEntries", "Count", max(member.lag for member in members))
+
     lifetimes = [
         *(member.certificate_days for member in members),
         *(member.status.certificate_days for member in observed.evidence),
@@ -117,6 +120,7 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
         ).values()
     if days := [value for value in lifetimes if value is not None]:
         yield Metric("CertificateDays", "Count", min(days))
+
     if (age := observed.get_age(observed.snapshot_at)) is not None:
         yield Metric("SnapshotAgeSeconds", "Seconds", age)
     age_ratios = [
@@ -131,6 +135,7 @@ def _build_cluster_metrics(report: HealthCheck) -> Iterator[Metric]:
         yield Metric("SnapshotAgeUsed", "Percent", max(age_ratios) * 100)
     if observed.copy_age is not None:
         yield Metric("CopyAgeSeconds", "Seconds", observed.copy_age)
+
     is_unchecked = Topic.SNAPSHOT_CHECK in observed.unknown or find_snapshot_check_problem(observed)
     yield Metric("SnapshotUnchecked", "Count", float(bool(is_unchecked)))
     yield Metric("HealingOff", "Count", float(bool(report.healing and report.healing.alarm)))

@@ -48,6 +48,7 @@ def build_report(observed: Observations) -> HealthCheck:
     size = observed.size or len(state.reconciled_member_lists[0])
     members = {member: _build_member_entry(member, observed, view) for member in view.members} if view else {}
     own = [(member, managed) for member in members if (managed := find_managed_member(state, member))]
+
     unexpected = tuple(
         member for member, managed in own if str(managed.desired) not in state.reconciled_member_lists[0]
     )
@@ -57,6 +58,7 @@ def build_report(observed: Observations) -> HealthCheck:
         for desired in recorded_members
         if view and view.has_quorum and not view.find_member_by_url(desired.identity.peer_url)
     )
+
     problems = list(filter(None, [find_expired_ca_problem(observed.ca_expiry, observed.now)]))
     problems += [*_find_majority_data_loss(observed), *_find_cluster_problems(observed, members)]
     for leftover in unexpected:
@@ -69,11 +71,13 @@ def build_report(observed: Observations) -> HealthCheck:
     problems += observed.comparison.problems
     if not problems and len(own) != size:
         problems = [Problem("size", f"{size} members are wanted, and {len(own)} are there")]
+
     is_serving = view.has_quorum if view else observed.locked_out
     verdict = UNAVAILABLE if not is_serving else DEGRADED if problems else HEALTHY
     snapshot_age_ratio = compute_snapshot_age_ratio(observed)
     names = _judge_names(observed)
     warnings = (*observed.comparison.warnings, *names.warnings, *find_warnings(members, observed))
+
     return HealthCheck(
         observed,
         verdict,
@@ -112,12 +116,15 @@ def _build_member_entry(member: Member, observed: Observations, view: ClusterVie
     problem = health.problem or voter_test.problem
     if managed and managed.identity in observed.members_without_data:
         problem = DATA_GONE_PROBLEM
+
     highest_applied = max(member.health.raft_index - member.health.pending_entries for member in view.members)
     reported_quotas = (observed.metrics[host].quota for host in member.hosts if host in observed.metrics)
     quota = managed.quota if managed else None if member.is_learner else next(reported_quotas, None)
+
     image = managed.image if managed else ""
     created = observed.image_creation_times.get(image)
     newest = observed.newest_image
+
     return replace(
         build_reported_member(member, view),
         healthy=health.serving and not problem,
@@ -151,16 +158,19 @@ def _find_cluster_problems(
     """Yield the problems that the cluster view shows: a lost quorum, alarms, unhealthy members and learners."""
     if not (view := observed.view):
         return
+
     if not view.has_quorum:
         text = "no quorum: nothing can be written, and no member added or removed"
         if assess_view(view).quorum == Quorum.UNKNOWN:
             text = "no quorum among the members that answer, so no member can be added or removed"
         yield Problem("quorum", text)
+
     for alarm in view.alarms:
         kind: ProblemKind = "corrupt" if alarm.kind == CORRUPT_ALARM else "no-space"
         yield Problem(
             kind, f"alarm {alarm}", member=format_hex_id(alarm.member_id) if alarm.member_id else ""
         )
+
     # A member that is cut off also responds late, but not because it is slow.
     cut_off = {cause.member for cause in observed.causes if cause.kind == "partition"}
     for member, entry in members.items():
@@ -173,6 +183,7 @@ def _find_cluster_problems(
                 else "unhealthy"
             )
             yield Problem(kind, f"{member.label}: {entry.problem}", member=entry.id)
+
     for learner in view.learners:
         yield Problem(
             "learner", f"{learner.label} is a learner: it has no vote", member=format_hex_id(learner.id)

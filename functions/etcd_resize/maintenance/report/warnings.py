@@ -50,16 +50,19 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
     yield from _find_dns_warnings(observed)
     yield from observed.join_problems
     yield from find_pause_warnings(observed.paused_patroni)
+
     yield from find_early_warnings(observed.evidence, observed.now)
     yield from (
         describe_scheduled_stop(managed.desired, stop_date)
         for managed in observed.state.members
         if (stop_date := observed.scheduled_stops.get(managed.desired.instance))
     )
+
     yield from _find_snapshot_warnings(observed)
     if check_problem := find_snapshot_check_problem(observed):
         yield Problem("snapshot", check_problem, command=_suggest_command_to_fix_snapshot_check(observed))
     yield from _find_certificate_warnings(members, observed)
+
     nearly_full = [
         member
         for member, entry in members.items()
@@ -69,6 +72,7 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
         labels = format_member_labels(nearly_full)
         text = f"the quota of {labels} is smaller than QuotaBackendBytes"
         yield Problem("outdated", text, "replace all members", REPLACE_ALL_COMMAND)
+
     managed_by_name = {managed.name: managed for managed in observed.state.members}
     if slow_members := [
         name
@@ -81,6 +85,7 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
             " minutes to start with a full database",
             "replace all members, with an InstanceType that has twice the quota as memory",
         )
+
     if outdated_members := [
         name
         for name, managed in managed_by_name.items()
@@ -88,6 +93,7 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
     ]:
         text = f"an older release has made {', '.join(outdated_members)}, without later fixes"
         yield Problem("outdated", text, "replace all members", REPLACE_ALL_COMMAND)
+
     if observed.image_lookup_problem:
         yield observed.image_lookup_problem
     if observed.newest_image and observed.image_creation_times.get(observed.newest_image) is None:
@@ -116,6 +122,7 @@ def _find_certificate_warnings(
     now = observed.now
     if warning := find_expiring_ca_warning(expiry, observed.authorities, now, is_joined=observed.is_joined):
         yield warning
+
     limit = min(clients.CERTIFICATE_WARNING_DAYS, (expiry.signer - now) / DAY_SECONDS)
     lifetimes = {
         f"the certificate of {member.label}": entry.certificate_days for member, entry in members.items()
@@ -123,6 +130,7 @@ def _find_certificate_warnings(
     lifetimes |= {
         f"the certificate of {member.name}": member.status.certificate_days for member in observed.evidence
     }
+
     for name, days in {
         "the function's certificate": get_days_until_function_certificate_expires(observed),
         **lifetimes,
@@ -132,6 +140,7 @@ def _find_certificate_warnings(
             text = f"{name} {f'ends in {days:.0f} days' if days > 0 else 'has expired'}, and was not renewed"
             remedy = "see the log of Provider" + (", or replace the member" if name in lifetimes else "")
             yield Problem("certificate", text, remedy, REPAIR_COMMAND)
+
     yield from _find_client_certificate_warnings(members, observed, limit)
 
 

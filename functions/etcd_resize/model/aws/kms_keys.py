@@ -56,6 +56,7 @@ def describe_key_changes(before: Mapping[str, object], after: Mapping[str, objec
             f"{SNAPSHOT_KEY_PARAMETER} does not protect the copies, so every role that may read {bucket} can still"
             f" read all data: set {COPY_KEY_PARAMETER}, too"
         )
+
     old_key = before.get(SNAPSHOT_KEY_PARAMETER, "")
     if before and old_key != after.get(SNAPSHOT_KEY_PARAMETER, ""):
         consequence = f"still need the key {old_key}" if old_key else "stay readable without the key"
@@ -63,6 +64,7 @@ def describe_key_changes(before: Mapping[str, object], after: Mapping[str, objec
             f"the existing snapshots and logs {consequence}, and snapshots named last- never expire:"
             " take a new one with etcd-resize snapshot"
         )
+
     has_copies = before.get("SnapshotCopyBucket")
     if has_copies and (old_key := before.get(COPY_KEY_PARAMETER, "")) != after.get(COPY_KEY_PARAMETER, ""):
         yield (

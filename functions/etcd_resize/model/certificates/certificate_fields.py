@@ -45,6 +45,7 @@ def parse_authority_expiry(pem: str, ca_bundle: str) -> AuthorityExpiry | None:
             authorities.setdefault(subject, (issuer, expiry))  # Among CAs of one name, the first one signs.
     except ValueError:
         return None
+
     expiries = [expiry for _, expiry in authorities.values()]
     chain = []
     while name in authorities:

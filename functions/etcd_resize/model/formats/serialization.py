@@ -202,6 +202,7 @@ def _build_decoder(annotation: Any) -> _Decoder:  # noqa: PLR0911 - Each kind of
     """Build a function that validates a JSON value and converts it to the type in ``annotation``."""
     origin = get_origin(annotation)
     arguments = get_args(annotation)
+
     if isinstance(annotation, type) and issubclass(annotation, TextValue):
         return lambda value: annotation.parse(_check_type((str,), value))
     if is_dataclass(annotation) or is_typeddict(annotation):
@@ -209,6 +210,7 @@ def _build_decoder(annotation: Any) -> _Decoder:  # noqa: PLR0911 - Each kind of
     if origin in {Union, UnionType} and arguments[1:] == (NoneType,):
         decode = _build_decoder(arguments[0])
         return lambda value: None if value is None else decode(value)
+
     if origin is tuple:
         decoders = [_build_decoder(argument) for argument in arguments if argument is not Ellipsis]
         return partial(_decode_tuple, decoders, is_variable=Ellipsis in arguments)
@@ -217,6 +219,7 @@ def _build_decoder(annotation: Any) -> _Decoder:  # noqa: PLR0911 - Each kind of
         return lambda value: list(decode_items(value))
     if origin in {Mapping, dict} and arguments[0] is str:
         return partial(_decode_mapping, _build_decoder(arguments[1]))
+
     if annotation is Any:
         return lambda value: value
     if origin is Literal:  # A later release may know more values, so only the type is checked.

@@ -34,12 +34,14 @@ def parse_member_activity(page: str) -> MemberActivity | None:
     started = _find_client_calls(page, "grpc_server_started_total")
     if not (member_id and started):
         return None
+
     requests = Counter[str]()
     for labels, value in started:
         requests[labels.get("grpc_method", "")] += int(value)
     open_streams = _count_streams(started) - _count_streams(
         _find_client_calls(page, "grpc_server_handled_total")
     )
+
     return MemberActivity(
         member_id,
         {**requests, V2_REQUESTS: find_integer(page, "etcd_http_received_total") or 0},

@@ -62,6 +62,7 @@ def parse_member_metrics(page: str) -> MemberMetrics | None:
     """Parse a page in Prometheus's text format. Return None if the page does not come from an etcd member."""
     if not (member_id := find_member_id(page)):
         return None
+
     fsyncs = _find_count(page, f"{_FSYNC_HISTOGRAM}_count")
     fast_fsyncs = _find_count(page, f"{_FSYNC_HISTOGRAM}_bucket", le=str(SLOW_FSYNC_SECONDS))
     revision = _find_count(page, "etcd_debugging_mvcc_current_revision")
@@ -69,6 +70,7 @@ def parse_member_metrics(page: str) -> MemberMetrics | None:
     compacted = _find_count(page, "etcd_debugging_mvcc_compact_revision") or 0
     # etcd creates the series for a peer when it first connects, so a peer without a series is not connected.
     active_peers = _find_counts_by_peer(page, "etcd_network_active_peers")
+
     return MemberMetrics(
         member_id=member_id,
         connected_peers=tuple(peer for peer, is_active in active_peers.items() if is_active),
@@ -93,6 +95,7 @@ def _parse_client_load(page: str) -> ClientLoad:
     # The resident memory would include the database, which etcd maps into its address space.
     reserved = _find_count(page, "go_memstats_sys_bytes")
     released = _find_count(page, "go_memstats_heap_released_bytes")
+
     return ClientLoad(
         watchers=_find_count(page, "etcd_debugging_mvcc_watcher_total"),
         slow_watchers=_find_count(page, "etcd_debugging_mvcc_slow_watcher_total"),

@@ -47,10 +47,12 @@ class PeerLinks:
         """Return a text such as "etcd-1 and etcd-2 cannot reach each other", or an empty string if all links work."""
         if not self.broken:
             return ""
+
         members = sorted(self.responding, key=lambda member: self.names.get(member, member))
         remaining = set(self.broken)
         if remaining == set(permutations(members, 2)):
             return f"{self._join_names(members)} cannot reach each other"
+
         clauses = []
         # Begin with the member that has the most broken links, so that one clause covers all of them.
         for member in sorted(members, key=lambda member: -sum(member in link for link in self.broken)):
@@ -64,6 +66,7 @@ class PeerLinks:
             if inbound:
                 clauses.append(f"{self._join_names(inbound)} cannot connect to {name}")
             remaining -= {(member, peer) for peer in mutual} | {(peer, member) for peer in members}
+
         return "; ".join(clauses)
 
     def _join_names(self, members: Sequence[str]) -> str:
