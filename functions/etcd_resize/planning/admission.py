@@ -18,8 +18,10 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.events import RESPONSE_URL_SECONDS, Delivery, EventVerdict, HistoryEntry
 from etcd_resize.model.records import LockRecord
 
-MAX_SIGNING_LEAD_SECONDS, MAX_SIGNING_DELAY_SECONDS = 5.0, 30.0
-"""How long before and after the start of a turn its event may be signed."""
+MAX_SIGNING_LEAD_SECONDS = 5.0
+"""How long before the start of a turn its event may be signed."""
+MAX_SIGNING_DELAY_SECONDS = 30.0
+"""How long after the start of a turn its event may be signed."""
 _DATE_TRUNCATION_SECONDS = 0.999
 """How much a date can lack, because it has whole seconds, whereas the history has milliseconds."""
 _SENDING_STATUSES = frozenset(
@@ -78,7 +80,8 @@ def is_superseded(event: Delivery, lock: LockRecord, now: float) -> bool:
     if event.is_delete:
         return has_lost_lock and not 0 < lock.verdict.date < event.signed_at
     is_older = 0 < event.date < lock.verdict.date and now < lock.started_at + RESPONSE_URL_SECONDS
-    return has_lost_lock or (is_older and event.id != lock.event_id)
+    is_older_than_other_holder = is_older and event.id != lock.event_id
+    return has_lost_lock or is_older_than_other_holder
 
 
 def check_not_superseded(event: Delivery, lock: LockRecord, now: float) -> None:
@@ -103,7 +106,8 @@ def judge_event(
     turns = [turn for turn in turns if turn.is_delete == event.is_delete]
     turn = _find_own_turn(event, lock, turns)
     has_ended = turn is not None and not turn.is_open
-    if event.id == lock.event_id and lock.verdict.stack_status and not has_ended:
+    has_stored_verdict = event.id == lock.event_id and lock.verdict.stack_status
+    if has_stored_verdict and not has_ended:
         return lock.verdict
     verdict = EventVerdict(event.date, may_be_late=has_ended or not event.signed_at)
     if turn and turn.is_open and turn.stack_status:
@@ -128,7 +132,9 @@ def judge_event(
         is_at_rest = bool(status) and _SENDING_STATUSES.isdisjoint(fallback_statuses)
         # If the history ends before the event's date, the status may be just as outdated.
         may_be_outdated = event.signed_at and all(other.began_at < event.date for other in turns)
-        if (turns and verdict.may_be_late) or (is_at_rest and not may_be_outdated):
+        is_late_by_history = turns and verdict.may_be_late
+        is_late_by_status = is_at_rest and not may_be_outdated
+        if is_late_by_history or is_late_by_status:
             raise Overtaken("CloudFormation no longer waits for this event")
     return replace(verdict, stack_status=status)
 

@@ -119,7 +119,8 @@ def _find_reason(copy: DataCopy, kept: KeptData, consent: Consent) -> Reason | N
     """Return why a copy may be discarded. The user's consent comes last, so that it marks only real losses."""
     if copy.is_gone:
         return GONE
-    if copy.is_saved or (kept.is_from_quorum and not copy.is_diverged):
+    is_covered_by_quorum = kept.is_from_quorum and not copy.is_diverged
+    if copy.is_saved or is_covered_by_quorum:
         return SAVED
     if not copy.is_diverged and 0 < _get_final_revision(copy) <= kept.revision:
         return SAVED if kept.is_permanent else NO_NEWER

@@ -90,7 +90,10 @@ def find_disruption(step: Step | None, view: ClusterView) -> Disruption | None:
     match step:
         case Drain(member) | Defragment(member) | RestartMember(member):
             effect = Effect.STOP
-        case RebootInstance(desired) if listed := view.find_member_by_url(desired.identity.peer_url):
+        case RebootInstance(desired):
+            listed = view.find_member_by_url(desired.identity.peer_url)
+            if not listed:
+                return None
             effect = Effect.STOP
             member = listed
         case RemoveMember(member):

@@ -92,7 +92,10 @@ def find_join_obstacles(member: NewMember, cluster: RunningCluster) -> list[Join
 def _find_version_obstacle(member: NewMember, cluster: RunningCluster) -> JoinObstacle | None:
     new = parse_version(member.version)
     running = parse_version(cluster.version)
-    if not (new and running and (error := releases.find_version_conflict(member.version, [cluster.version]))):
+    if not (new and running):
+        return None
+    error = releases.find_version_conflict(member.version, [cluster.version])
+    if not error:
         return None
     text = error.problem.text
     parameter = member.version_parameter

@@ -217,7 +217,9 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
                 *_plan_unprotect_removed_instances(target, view, progress),
             )
         )
-        if steps and isinstance(steps[0], RemoveMember) and (blocked := plan_wait_if_no_quorum(view)):
+        begins_with_removal = bool(steps) and isinstance(steps[0], RemoveMember)
+        blocked = plan_wait_if_no_quorum(view) if begins_with_removal else None
+        if blocked:
             steps = (blocked,)  # etcd would not respond, and a rollback would wait for it.
     return Plan(target.goal, tuple(steps))
 
@@ -391,7 +393,8 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
             return (
                 Refuse(f"{first.identity.name} {status.last_message}", "check VolumeSize and the snapshot"),
             )
-        if not target.is_recovered and (exits := _count_failed_starts(status)) >= MAX_ETCD_EXITS:
+        exits = 0 if target.is_recovered else _count_failed_starts(status)
+        if exits >= MAX_ETCD_EXITS:
             cause = explain_failed_start(first.name, status)
             return (Refuse(f"the etcd of {first.name} stopped {exits} times: {cause.text}", cause.remedy),)
         reason = f"{first.identity.name} has not started etcd yet"
@@ -488,11 +491,8 @@ def _plan_add_learner(
         return (command, *unsent_commands, *add_steps)
     if status.is_waiting_to_be_added:
         return (*add_steps, *unsent_commands)
-    if (
-        status.joined
-        and progress.waited_for == "unreachable"
-        and progress.waited >= LEARNER_START_TIMEOUT_SECONDS
-    ):
+    is_overdue = progress.waited_for == "unreachable" and progress.waited >= LEARNER_START_TIMEOUT_SECONDS
+    if status.joined and is_overdue:
         return (command,)  # The member was removed externally, but still has its data.
     return (_plan_wait_for_contact(name, status, progress),)
 
@@ -503,7 +503,8 @@ def _plan_wait_for_contact(name: str, status: InstanceStatus, progress: Progress
     is_overdue = progress.waited_for == "unreachable" and progress.waited >= USUAL_CONTACT_SECONDS
 
     reason = cause.text
-    if cause.kind == "join" and not (status.may_have_failed_start or is_overdue):
+    suggests_problem = status.may_have_failed_start or is_overdue
+    if cause.kind == "join" and not suggests_problem:
         reason = f"{name} has not contacted the other members yet"
     return Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=cause.remedy)
 
@@ -684,15 +685,15 @@ def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progr
     hundreds of clients could not reconnect in time.
     """
     has_departing_voters = any(_is_departing(target, member) for member in view.voters)
-    if not progress.joined and not (progress.left and has_departing_voters):
+    is_between_removals = progress.left and has_departing_voters
+    if not progress.joined and not is_between_removals:
         return ()
     if blocked := plan_wait_if_no_quorum(view) or _plan_wait_if_staying_member_unhealthy(
         target, [member for member in view.voters if not _is_departing(target, member)]
     ):
         return (blocked,)
-    settled = progress.healthy_for >= target.stabilization_seconds or (
-        progress.left and not has_departing_voters
-    )
+    are_removals_finished = progress.left and not has_departing_voters
+    settled = progress.healthy_for >= target.stabilization_seconds or are_removals_finished
     return () if settled else (WaitUntilStable(target.stabilization_seconds),)
 
 
@@ -816,4 +817,5 @@ def _plan_unprotect_removed_instances(
         for instance in sorted(removed_instances)
         if target.protect or instance in target.protected
     )
-    return (blocked,) if removed_instances and (blocked := plan_wait_if_no_quorum(view)) else steps
+    blocked = plan_wait_if_no_quorum(view) if removed_instances else None
+    return (blocked,) if blocked else steps

@@ -138,12 +138,12 @@ def plan_refusal_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
     members' ``quota`` is large enough to end it.
     """
     nospace_alarms = view.find_alarms(NOSPACE_ALARM)
-    if (
-        plan_refusal_if_corrupt(view)
-        or not nospace_alarms
-        or has_quota_headroom(max(member.health.db_size for member in view.members), quota)
-    ):
-        return plan_refusal_if_corrupt(view)
+    if refusal := plan_refusal_if_corrupt(view):
+        return refusal
+    if not nospace_alarms:
+        return None
+    if has_quota_headroom(max(member.health.db_size for member in view.members), quota):
+        return None
     advice = (
         "free space, or set a larger QuotaBackendBytes and switch Members, which replaces all members."
         f" To see what fills the database, {CHECK_STATUS_REMEDY}"
@@ -166,7 +166,8 @@ def plan_refusal_if_downgrade_enabled(view: ClusterView) -> Refuse | None:
 
 def plan_refusal_if_corrupt(view: ClusterView) -> Refuse | None:
     """Return a refusal if the CORRUPT alarm is active, because the cluster must not be changed during that alarm."""
-    if not (corrupt_alarms := view.find_alarms(CORRUPT_ALARM)):
+    corrupt_alarms = view.find_alarms(CORRUPT_ALARM)
+    if not corrupt_alarms:
         return None
     advice = "run etcd-resize repair, then replace this member"
     if not all(alarm.member_id for alarm in corrupt_alarms):
@@ -263,16 +264,15 @@ def find_members_that_block_joins(
     command both refuse an update in advance by this list. ``planning.resize`` checks again before each join.
     """
     waiting = [member for member in assess_slowness(assessment).waiting if not member.is_serving]
-    return [
-        member
-        for member in assessment.members
-        if member not in leaving
-        and (
-            member.role != Role.VOTER
-            or (waiting and member == assessment.leader)
-            or not (member.is_serving or member in waiting)
-        )
-    ]
+
+    def blocks_joins(member: AssessedMember) -> bool:
+        if member.role != Role.VOTER:
+            return True
+        if waiting and member == assessment.leader:
+            return True
+        return not (member.is_serving or member in waiting)
+
+    return [member for member in assessment.members if member not in leaving and blocks_joins(member)]
 
 
 def plan_wait_if_learner_pending(view: ClusterView) -> Wait | None:
@@ -312,13 +312,16 @@ def plan_refusal_if_over_quota(view: ClusterView, quota: float) -> Refuse | None
     return Refuse(error.problem.text, error.problem.remedy) if error else None
 
 
-SYSTEM_VOLUME_GIB, MAX_DATABASE_COPIES = 4, 3
-"""The space that a root volume needs for the operating system and etcd's write-ahead log, and the number of copies
-of the data that it may hold at once.
+SYSTEM_VOLUME_GIB = 4
+"""The space that a root volume needs for the operating system and etcd's write-ahead log.
 
-The copies are the database, a snapshot that the member receives, and the copy that a defragmentation makes. The log
-stays small (0.5 GiB with values of 512 KiB written at full speed), because etcd takes an internal snapshot every
-``tuning.SNAPSHOT_COUNT`` entries.
+The log stays small (0.5 GiB with values of 512 KiB written at full speed), because etcd takes an internal snapshot
+every ``tuning.SNAPSHOT_COUNT`` entries.
+"""
+MAX_DATABASE_COPIES = 3
+"""The number of copies of the data that a root volume may hold at once.
+
+The copies are the database, a snapshot that the member receives, and the copy that a defragmentation makes.
 """
 
 
@@ -511,12 +514,15 @@ def find_resize_blocker(
     ]
     needs_join = grows or any(member.role != Role.VOTER for member in staying)
     summary = f"no member can {'join' if grows else 'leave'}, because these are down"
-    halted = {
-        member.name: f"{member.name} (its instance {instance.id} is {instance.state})"
-        for member in staying
-        if (instance := member.instance) and (instance.is_stopped or instance.is_terminated)
-    }
-    if halted and (needs_join or removes_voter):
+    halted = {}
+    for member in staying:
+        instance = member.instance
+        if not instance:
+            continue
+        if instance.is_stopped or instance.is_terminated:
+            halted[member.name] = f"{member.name} (its instance {instance.id} is {instance.state})"
+    changes_membership = needs_join or removes_voter
+    if halted and changes_membership:
         return Refuse(f"{summary}: {', '.join(halted.values())}", format_replacement_remedy(halted))
     down = [member for member in staying if member.role == Role.VOTER and not member.may_vote]
     if not (grows and down):

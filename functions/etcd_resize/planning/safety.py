@@ -80,7 +80,8 @@ def judge_stop(assessment: Assessment, members: Collection[AssessedMember]) -> V
         return verdict
     # If several members are too slow to serve, the first restart has to rely on the votes of the others.
     responding = [voter for voter in others if voter.is_responding]
-    if len(stopping) == 1 and not stopping[0].is_serving and can_form_quorum(responding, len(voters), links):
+    stops_one_unhealthy_member = len(stopping) == 1 and not stopping[0].is_serving
+    if stops_one_unhealthy_member and can_form_quorum(responding, len(voters), links):
         return Verdict(
             Risk.UNVERIFIED, "Other members are not healthy, so clients may be unable to write meanwhile."
         )
@@ -115,7 +116,8 @@ def judge_removal(assessment: Assessment, members: Sequence[AssessedMember]) -> 
             continue
         voters = [voter for voter in voters if voter != member]
         change = f"without {member.name} ({member.id})"
-        if (verdict := _judge_membership(assessment, voters, change)).is_unsafe:
+        verdict = _judge_membership(assessment, voters, change)
+        if verdict.is_unsafe:
             break
     return verdict
 
@@ -133,7 +135,8 @@ def _judge_membership(assessment: Assessment, voters: Sequence[AssessedMember], 
     reason = f"{change} the cluster would have no quorum"
     needed = compute_quorum_size(len(voters))
     down = [voter for voter in voters if not voter.is_serving]
-    if (count := len(voters) - len(down)) >= needed:
+    count = len(voters) - len(down)
+    if count >= needed:
         return Verdict(Risk.UNSAFE, reason, _suggest_remedies(assessment, ()))
     labels = ", ".join(f"{voter.name} ({voter.id})" for voter in down)
     reason += f": {count} of {len(voters)} voting members would answer, and {needed} must; start {labels}"
@@ -193,15 +196,14 @@ def choose_successor(
         responding = [voter for voter in voters if voter.is_responding]
         return count_votes(candidate, responding, links) >= compute_quorum_size(len(voters))
 
+    def is_eligible(follower: AssessedMember) -> bool:
+        if follower.id in assessment.report.list_affected_members("corrupt"):
+            return False
+        reaches_leader = leader is None or count_votes(follower, [leader], links)
+        return bool(reaches_leader) and all(can_lead(follower, voters) for voters in memberships)
+
     return min(
-        (
-            follower
-            for follower in followers
-            if follower in candidates
-            and follower.id not in assessment.report.list_affected_members("corrupt")
-            and (leader is None or count_votes(follower, [leader], links))
-            and all(can_lead(follower, voters) for voters in memberships)
-        ),
+        (follower for follower in followers if follower in candidates and is_eligible(follower)),
         key=lambda follower: (
             -count_votes(follower, followers, links),
             -follower.reported.applied,

@@ -53,8 +53,10 @@ MAX_CONNECT_SECONDS = 10
 """How long the members may need to connect to an etcd that has started."""
 _NO_MEMORY_ERRORS = ("out of memory", "cannot allocate memory")
 """The messages of Go and of the operating system for an allocation that has failed."""
-_NO_SPACE_ERROR, _IO_ERROR = "no space left on device", "input/output error"
-"""The operating system's messages for a full disk and for a failing one, which etcd and the agent quote."""
+_NO_SPACE_ERROR = "no space left on device"
+"""The operating system's message for a full disk, which etcd and the agent quote."""
+_IO_ERROR = "input/output error"
+"""The operating system's message for a failing disk, which etcd and the agent quote."""
 _FULL_DISK_REMEDY = (
     "etcd keeps its data, and starts again when there is room."
     f" Enlarge the volume, or delete other files ({DISK_HELP})"

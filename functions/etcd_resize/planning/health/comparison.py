@@ -267,7 +267,9 @@ def _find_changed_registrations(
     for managed in members:
         if not (listed := observed.find_listed_member(managed)):
             continue
-        name, address, member_id = managed.name, managed.identity.address, format_hex_id(listed.id)
+        name = managed.name
+        address = managed.identity.address
+        member_id = format_hex_id(listed.id)
         if (recorded_id := observed.recorded_ids.get(address, listed.id)) != listed.id:
             text = (
                 f"{name} has the member ID {member_id} instead of {format_hex_id(recorded_id)}, so it was added again"

@@ -29,8 +29,10 @@ from etcd_resize.planning.health.load import (
 from etcd_resize.planning.health.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
 
 MIB = 1024**2
-LOW_DISK_FRACTION, LOW_DISK_BYTES = 0.15, 5 * 1024 * MIB
-"""A disk is filling up if its free space is below both this fraction of its size and this number of bytes."""
+LOW_DISK_FRACTION = 0.15
+"""A disk is filling up if its free space is below both this fraction of its size and ``LOW_DISK_BYTES``."""
+LOW_DISK_BYTES = 5 * 1024 * MIB
+"""A disk with at least this much free space is not filling up, whatever its size is."""
 FULL_DISK_BYTES = 64 * MIB
 """etcd cannot run with less free space than this, because it allocates its next log file in advance."""
 LOW_INODES = 1000

@@ -15,18 +15,34 @@ CPU_REMEDY = (
     "a replacement gets a new instance. If that is starved as well, choose an InstanceType that has more vCPUs and"
     " needs no CPU credits, or stop other programs on it (docs/incidents/overloaded-member.md)"
 )
-MAX_WATCHERS, MAX_SLOW_WATCHERS, MAX_LEASES, MAX_PENDING_WRITES = 50_000, 5_000, 50_000, 1_000
-"""The load of a member counts as excessive above these numbers. They are not limits of etcd. etcd sends each write to
-every watcher of its key, and revokes only about 1,000 expired leases per second."""
+# The load of a member counts as excessive above the following numbers. They are not limits of etcd.
+MAX_WATCHERS = 50_000
+"""The highest normal number of watchers. etcd sends each write to every watcher of its key."""
+MAX_SLOW_WATCHERS = 5_000
+"""The highest normal number of slow watchers."""
+MAX_LEASES = 50_000
+"""The highest normal number of leases. etcd revokes only about 1,000 expired leases per second."""
+MAX_PENDING_WRITES = 1_000
+"""The highest normal number of pending writes."""
 OVERLOAD_REMEDY = (
     "find the client that causes this, and restart or correct it. A new instance would get the same load"
     " (docs/incidents/overloaded-member.md)"
 )
-WATCH_STREAM_BYTES, KEEP_ALIVE_STREAM_BYTES, CONNECTION_BYTES, WATCHER_BYTES = 68_000, 48_000, 44_000, 800
-"""The memory that etcd needs for each of these while they are idle, as measured with etcd 3.6 over TLS."""
-HIGH_MEMORY_FRACTION, EXHAUSTED_MEMORY_FRACTION = 0.6, 0.9
-"""A member is running out of memory above the first fraction of its limit if its clients are the cause, because a leak
-keeps growing. Otherwise, only the second fraction counts, because Go collects garbage late while there is room."""
+# The following sizes were measured with etcd 3.6 over TLS.
+WATCH_STREAM_BYTES = 68_000
+"""The memory that etcd needs for an idle watch stream."""
+KEEP_ALIVE_STREAM_BYTES = 48_000
+"""The memory that etcd needs for an idle keep-alive stream."""
+CONNECTION_BYTES = 44_000
+"""The memory that etcd needs for an idle connection."""
+WATCHER_BYTES = 800
+"""The memory that etcd needs for an idle watcher."""
+HIGH_MEMORY_FRACTION = 0.6
+"""A member is running out of memory above this fraction of its limit if its clients are the cause, because a leak
+keeps growing."""
+EXHAUSTED_MEMORY_FRACTION = 0.9
+"""A member is running out of memory above this fraction of its limit, whatever the cause is. The fraction is high,
+because Go collects garbage late while there is room."""
 CLIENT_SHARE_OF_MEMORY = 0.25
 """The clients are the cause if their load explains this share of the memory in use. Garbage can double that memory."""
 SUSPECTED_LEAK_FRACTION = 0.1

@@ -114,11 +114,14 @@ def find_pending_start(
         if seconds > 0:
             starting.append(voter)
             longest = max(longest, seconds)
-    # An etcd that has read its data stays silent until it has a quorum, however long ago it was started.
-    votes = sum(
-        bool(voter in starting or voter.is_responding or (voter.figures.running and _can_finish_start(voter)))
-        for voter in voters
-    )
+
+    def counts_as_vote(voter: AssessedMember) -> bool:
+        if voter in starting or voter.is_responding:
+            return True
+        # An etcd that has read its data stays silent until it has a quorum, however long ago it was started.
+        return bool(voter.figures.running and _can_finish_start(voter))
+
+    votes = sum(counts_as_vote(voter) for voter in voters)
     has_majority = assessment.quorum == Quorum.PRESENT or votes >= compute_quorum_size(
         assessment.min_voter_count
     )
@@ -151,14 +154,13 @@ def may_work_unseen_without(assessment: Assessment, member: AssessedMember) -> b
 
     A voter is no part of such a quorum if it reports that it has no leader, or if its agent shows that it is starting.
     """
-    others = [
-        voter
-        for voter in assessment.voters
-        if voter != member
-        and voter.may_vote
-        and voter.figures.activating_seconds is None
-        and (voter.reported.follows or not voter.reported.has_answered)
-    ]
+
+    def may_be_in_quorum(voter: AssessedMember) -> bool:
+        if not voter.may_vote or voter.figures.activating_seconds is not None:
+            return False
+        return bool(voter.reported.follows) or not voter.reported.has_answered
+
+    others = [voter for voter in assessment.voters if voter != member and may_be_in_quorum(voter)]
     return assessment.quorum == Quorum.UNKNOWN and can_form_quorum(
         others, assessment.min_voter_count, assessment.report.links
     )
@@ -176,12 +178,10 @@ def _compute_seconds_left(
 
 def _can_finish_start(member: AssessedMember) -> bool:
     """Return whether nothing is known that would keep a voter from serving in the end."""
-    return (
-        member.may_vote
-        and not member.divergence
-        and (member.cause is None or member.cause.kind in _KINDS_THAT_ONLY_DELAY)
-        and (member.figures.exits or 0) < MAX_ETCD_EXITS
-    )
+    if not member.may_vote or member.divergence:
+        return False
+    is_at_most_delayed = member.cause is None or member.cause.kind in _KINDS_THAT_ONLY_DELAY
+    return is_at_most_delayed and (member.figures.exits or 0) < MAX_ETCD_EXITS
 
 
 def is_first_member_at_work(status: InstanceStatus) -> bool:

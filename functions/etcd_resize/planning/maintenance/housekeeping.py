@@ -109,9 +109,10 @@ def has_restart_begun(status: InstanceStatus, seconds_since_command: float, *, i
 _DEFRAGMENTATION_SYMPTOM = "{member} is still not defragmented"
 MIN_FREE_BYTES = 100 * 10**6
 """A member is defragmented automatically only if its database has at least this much free space."""
-MIN_FREE_FRACTION, URGENT_MIN_FREE_FRACTION = 0.5, 0.2
-"""The fraction of a database that must be free for an automatic defragmentation. The lower fraction applies if the
-database is nearly full."""
+MIN_FREE_FRACTION = 0.5
+"""The fraction of a database that must be free for an automatic defragmentation."""
+URGENT_MIN_FREE_FRACTION = 0.2
+"""The fraction that must be free for an automatic defragmentation if the database is nearly full."""
 LARGE_DATABASE_BYTES = 500 * 10**6
 """Above this amount of data, pausing a member makes requests time out. A member is then defragmented automatically
 only if it is nearly full."""

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from etcd_resize.model.membership import DesiredMember, compute_quorum_size
-from etcd_resize.model.records import RecoveryRecord, State
+from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery.consent import DataAtRisk, GiveUpOffer
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery.plans import SurvivingMembers
@@ -27,7 +27,8 @@ TWO_CLUSTERS_RISK = (
 def may_have_started_new_cluster(state: State) -> bool:
     """Return whether a member may have started the cluster of a recovery that has not finished."""
     can_resume = bool(state.checkpoint and state.checkpoint.can_resume)
-    return not state.cluster_id or (state.recovery.unfinished and not can_resume)
+    is_past_resuming = state.recovery.unfinished and not can_resume
+    return not state.cluster_id or is_past_resuming
 
 
 def compute_min_voter_count(state: State) -> int:
@@ -102,13 +103,13 @@ def find_instances_to_leave_running(
 
 def find_unstopped_instances(state: State, survivors: SurvivingMembers) -> tuple[str, ...]:
     """Return the IDs of the instances on which an old cluster may still run when a recovery starts the new one."""
+
+    def may_be_running(managed: ManagedMember) -> bool:
+        is_stopped = survivors.get_instance_status(managed).stopped or survivors.is_instance_stopped(managed)
+        return not is_stopped or survivors.ec2_states.get(managed.instance) == "shutting-down"
+
     current = {managed.instance for managed in survivors.members}
-    running = {
-        managed.instance
-        for managed in survivors.members
-        if not (survivors.get_instance_status(managed).stopped or survivors.is_instance_stopped(managed))
-        or survivors.ec2_states.get(managed.instance) == "shutting-down"
-    }
+    running = {managed.instance for managed in survivors.members if may_be_running(managed)}
     return tuple(sorted(running | (set(state.recovery.unstopped_instances) - current)))
 
 

@@ -63,7 +63,10 @@ def find_patroni_clusters(values: Mapping[bytes, bytes]) -> tuple[PatroniCluster
     clusters = []
     for key in sorted(values):
         prefix, slash, name = key.rpartition(b"/")
-        if slash and name == b"initialize" and (config := values.get(prefix + b"/config")) is not None:
+        if not slash or name != b"initialize":
+            continue
+        config = values.get(prefix + b"/config")
+        if config is not None:
             clusters.append(PatroniCluster(_decode(prefix + slash), _decode(values[key]), _decode(config)))
     return tuple(filter(_is_patroni, clusters))
 
@@ -124,12 +127,12 @@ def select_patroni_leases(
 ) -> frozenset[int]:
     """Return the leases that hold the leader locks and the member keys of these clusters, whatever their TTL."""
     prefixes = {convert_to_bytes(cluster.prefix) for cluster in clusters}
-    return frozenset(
-        lease
-        for key, lease in lease_by_key.items()
-        if (key.endswith(b"/leader") and key.removesuffix(b"leader") in prefixes)
-        or key.rpartition(b"members/")[0] in prefixes
-    )
+
+    def is_lock_or_member_key(key: bytes) -> bool:
+        is_lock = key.endswith(b"/leader") and key.removesuffix(b"leader") in prefixes
+        return is_lock or key.rpartition(b"members/")[0] in prefixes
+
+    return frozenset(lease for key, lease in lease_by_key.items() if is_lock_or_member_key(key))
 
 
 def plan_pause(clusters: Iterable[PatroniCluster], restored: Iterable[PatroniCluster]) -> PausePlan:

@@ -262,17 +262,19 @@ def _decide_first_step(
     view = observation.view
     is_working = is_current_cluster_working(state, observation)
     is_same_restore = bool(snapshot) and recovery.unfinished and recovery.snapshot == snapshot
+    is_repair_or_same_restore = is_same_restore or not snapshot
+
     if not snapshot and should_resume_old_cluster(state, observation):
         return ResumeOldCluster()
-    if view and is_working and (is_same_restore or not snapshot):
+    if view and is_working and is_repair_or_same_restore:
         return AdoptRunningCluster(view.cluster_id) if recovery.unfinished else ReportLostMembers()
-    if (is_same_restore or not snapshot) and should_continue_bootstrap(state, observation, request):
+    if is_repair_or_same_restore and should_continue_bootstrap(state, observation, request):
         return ContinueBootstrap()
-    if not snapshot and (error := find_obstacle_to_rebuild(state, observation, request)):
-        return RefuseRebuild(error)
-    if snapshot and (
-        member := choose_staging_member(state, view, observation.survivors, snapshot, progress.staging)
-    ):
+
+    if not snapshot:
+        if error := find_obstacle_to_rebuild(state, observation, request):
+            return RefuseRebuild(error)
+    elif member := choose_staging_member(state, view, observation.survivors, snapshot, progress.staging):
         return StageData(member, snapshot)
     return BeginRecovery()
 
@@ -305,7 +307,9 @@ def should_continue_bootstrap(state: State, observation: Observation, request: R
     """
     first = state.first_member
     survivors = observation.survivors
-    if state.recovery.phase != BOOTSTRAPPING or not first or first.name in request.give_up:
+    if state.recovery.phase != BOOTSTRAPPING:
+        return False
+    if not first or first.name in request.give_up:
         return False
     others = (managed for managed in survivors.responding_members if managed != first)
     is_old_cluster_answering = observation.view and not is_current_cluster(state, observation.view)
@@ -388,9 +392,9 @@ def is_current_cluster_working(state: State, observation: Observation) -> bool:
 def has_latest_quorum(state: State, observation: Observation) -> bool:
     """Return whether a quorum has answered that has all writes. An old one lacks those of a recovery's first member."""
     is_old_cluster_latest = is_before_point_of_no_return(state, observation.survivors)
-    return is_current_cluster_working(state, observation) or (
-        observation.has_quorum and is_old_cluster_latest
-    )
+    if is_current_cluster_working(state, observation):
+        return True
+    return observation.has_quorum and is_old_cluster_latest
 
 
 def list_divergences(state: State, observation: Observation) -> tuple[Divergence, ...]:
@@ -421,9 +425,9 @@ def should_resume_old_cluster(state: State, observation: Observation) -> bool:
     view = observation.view
     if not (checkpoint and can_undo(state, observation.survivors)):
         return False
-    return checkpoint.had_quorum or bool(
-        view and view.has_quorum and view.cluster_id == checkpoint.cluster_id
-    )
+    if checkpoint.had_quorum:
+        return True
+    return bool(view and view.has_quorum and view.cluster_id == checkpoint.cluster_id)
 
 
 def find_members_to_resume(state: State, survivors: SurvivingMembers) -> list[ManagedMember]:

@@ -101,7 +101,8 @@ def mark_unknown_if_unwritable(status: InstanceStatus) -> InstanceStatus:
     is_unwritable = (
         is_full or 0 in (status.disk_free_inodes, status.root_disk_free_inodes) or status.disk_read_only
     )
-    if status.state != READY or status.stopped or not is_unwritable:
+    is_ready_and_not_stopped = status.state == READY and not status.stopped
+    if not (is_ready_and_not_stopped and is_unwritable):
         return status
     return replace(status, state=UNKNOWN, last_message="the disk is full or read-only")
 
@@ -162,13 +163,13 @@ def plan_stop_members(
     ``unstopped_instances`` are left running, unless their agents respond. ``view`` shows the cluster just before the
     stop, if it was working.
     """
-    running = [
-        managed
-        for managed in survivors.members
-        if not survivors.get_instance_status(managed).stopped
-        and not survivors.is_instance_stopped(managed)
-        and (managed.instance not in unstopped_instances or managed in survivors.responding_members)
-    ]
+
+    def must_stop(managed: ManagedMember) -> bool:
+        if survivors.get_instance_status(managed).stopped or survivors.is_instance_stopped(managed):
+            return False
+        return managed.instance not in unstopped_instances or managed in survivors.responding_members
+
+    running = [managed for managed in survivors.members if must_stop(managed)]
     blockers = tuple(_find_stop_blockers(survivors, running))
     return Plan(
         "stop all members",
@@ -205,7 +206,8 @@ def _build_stop_steps(
     for managed in running:
         can_stop_quickly = view and survivors.get_instance_status(managed).staging is not None
         member = view.find_member_by_url(managed.identity.peer_url) if view and can_stop_quickly else None
-        must_wait = view and member and member == view.leader and len(running) > 1
+        is_leader = view and member and member == view.leader
+        must_wait = is_leader and len(running) > 1
         if managed not in stopping and not must_wait:
             yield StopEtcd(managed.desired, is_serving=bool(member and member.health.serving))
     if stopping:

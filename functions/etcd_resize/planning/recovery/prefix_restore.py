@@ -30,8 +30,10 @@ writes of all clients once the quota is reached."""
 NO_SPACE_REMEDY = "make room as docs/incidents/database-full.md says, or choose a longer prefix"
 
 _RESERVED_PREFIX = RESERVED_PREFIX.encode()
-_PAGE_BYTES, _PAGE_FILL_FRACTION = 4096, 0.9
-"""The size of a page of etcd's database, and how far etcd fills a page."""
+_PAGE_BYTES = 4096
+"""The size of a page of etcd's database."""
+_PAGE_FILL_FRACTION = 0.9
+"""How far etcd fills a page."""
 _RECORD_OVERHEAD_BYTES = 64
 """The size of a key's revisions and headers in etcd's database."""
 _BRANCH_PAGE_FACTOR = 1.05
@@ -74,9 +76,10 @@ def compute_range_end(prefix: bytes) -> bytes:
 def list_parent_prefixes(key: bytes) -> list[bytes]:
     """Return the prefixes of a key that end with a slash, such as ``/``, ``/a/`` and ``/a/b/`` for ``/a/b/c``."""
     prefixes = list[bytes]()
-    end = 0
-    while (end := key.find(b"/", end) + 1) and len(prefixes) < MAX_PATRONI_DEPTH:
+    end = key.find(b"/") + 1
+    while end and len(prefixes) < MAX_PATRONI_DEPTH:
         prefixes.append(key[:end])
+        end = key.find(b"/", end) + 1
     return prefixes
 
 
@@ -124,7 +127,8 @@ class RestoreRules:
         ``value`` and ``lease`` come from the snapshot. ``live`` is None if the cluster lacks the key.
         """
         category = self._compare_key(key, value, lease, live)
-        if category != "missing" and not (category == "different" and self.overwrite):
+        should_overwrite = category == "different" and self.overwrite
+        if category != "missing" and not should_overwrite:
             return category, None
         if live and live.mod_revision > self.start_revision:
             return "changed", None
@@ -138,7 +142,8 @@ class RestoreRules:
             parent in self.patroni_prefixes for parent in list_parent_prefixes(key)
         ):
             return "patroni"
-        if lease or (live and live.lease):
+        is_live_key_leased = live and live.lease
+        if lease or is_live_key_leased:
             return "leased"
         if live is None:
             return "missing"

@@ -142,7 +142,8 @@ def _index_keys(
                 index.patroni_values.pop(key, None)
             else:
                 # Other applications use these names, too, and their values must not fill the function's memory.
-                is_relevant = patroni.is_patroni_marker_key(key) and (value.isdigit() or b"{" in value[:16])
+                is_marker = patroni.is_patroni_marker_key(key)
+                is_relevant = is_marker and (value.isdigit() or b"{" in value[:16])
                 index.patroni_values[key] = value if is_relevant or not value else _OMITTED_VALUE
         elif key == health_key:
             report_time = value or b""

@@ -34,7 +34,9 @@ def classify_snapshot(uri: str, last_recovery: RecoveryRecord) -> Lineage:
     if snapshot_names.extract_time(uri) > last_recovery.started_at:
         return Lineage.CURRENT
     has_time = snapshot_names.extract_timestamp(uri) is not None
-    if uri == origin or (origin and has_time and snapshot_names.is_same_or_copy(uri, origin)):
+    if uri == origin:
+        return Lineage.ORIGIN
+    if origin and has_time and snapshot_names.is_same_or_copy(uri, origin):
         return Lineage.ORIGIN
     return Lineage.OBSOLETE if has_time and last_recovery.started_at else Lineage.UNKNOWN
 

@@ -55,11 +55,13 @@ def choose_staging_member(
     Staging loads a member's disk, so the cluster must be completely healthy. The leader is chosen only if there is no
     follower, or if all followers have failed.
     """
-    if progress.is_finished or state.recovery.unfinished or not (view and is_current_cluster(state, view)):
+    if progress.is_finished or state.recovery.unfinished:
         return None
-    if not all(member.health.serving for member in view.members) or any(
-        managed not in survivors.responding_members for managed in survivors.members
-    ):
+    if not (view and is_current_cluster(state, view)):
+        return None
+    if not all(member.health.serving for member in view.members):
+        return None
+    if any(managed not in survivors.responding_members for managed in survivors.members):
         return None
     if max(snapshot.size, *(member.health.db_size for member in view.members)) > MAX_STAGED_BYTES:
         return None

@@ -59,7 +59,8 @@ def find_earlier_release(
     # Release 0.16 or older has stored no verdict, and its recovery counts as admitted.
     is_left_behind = managed.identity.address in {*recovery.stale_addresses, *recovery.abandoned_addresses}
     awaits_join = not _get_cluster_id(state, survivors) and managed != state.first_member
-    if recovery.number and (is_left_behind or awaits_join):
+    is_outside_new_cluster = is_left_behind or awaits_join
+    if recovery.number and is_outside_new_cluster:
         return Release(managed.instance, GIVEN_UP)
     return None
 
@@ -157,12 +158,14 @@ def list_unusable_members(
     The command stops the instances of the latter, and replaces them.
     """
     given_up = verdict.list_keys(GIVEN_UP)
+
+    def is_damaged_or_given_up(copy: DataCopy) -> bool:
+        return copy.is_damaged or copy.key in given_up or copy.member in give_up
+
     return tuple(
         RecoverySource(copy.member, revision=copy.revision, problem=copy.problem, is_damaged=copy.is_damaged)
         for copy in sorted(copies, key=lambda copy: copy.member)
-        if copy.problem
-        and not is_left_behind(copy)
-        and (copy.is_damaged or copy.key in given_up or copy.member in give_up)
+        if copy.problem and not is_left_behind(copy) and is_damaged_or_given_up(copy)
     )
 
 

@@ -74,7 +74,9 @@ def is_unable_to_start(status: InstanceStatus) -> bool:
     because they may end later in the boot.
     """
     is_crash_loop = (status.restarts or 0) >= CRASH_LOOP_RESTARTS
-    return status.data_lost or (is_crash_loop and may_indicate_damaged_data(status.fatal_error or ""))
+    if status.data_lost:
+        return True
+    return is_crash_loop and may_indicate_damaged_data(status.fatal_error or "")
 
 
 def describe_unreadable_database(name: str, status: InstanceStatus) -> RecoverySource:
@@ -111,7 +113,8 @@ def is_current_cluster(state: State, view: ClusterView) -> bool:
     if not state.recovery.number:
         return True
     bootstrap_member = DesiredMember.parse(state.bootstrap_member)
-    if bootstrap_member is None or (state.checkpoint and state.checkpoint.cluster_id == view.cluster_id):
+    is_old_cluster = state.checkpoint and state.checkpoint.cluster_id == view.cluster_id
+    if bootstrap_member is None or is_old_cluster:
         return False
     return all(bootstrap_member.identity.address in member.hosts for member in view.members)
 
@@ -144,12 +147,16 @@ def find_members_with_data(state: State, survivors: SurvivingMembers) -> dict[st
 
     Members that missed a restore are skipped, because their data is stale.
     """
+
+    def has_data(managed: ManagedMember) -> bool:
+        status = survivors.get_instance_status(managed)
+        return bool(status.revision if status.stopped else status.joined)
+
     stale_addresses = get_last_effective_recovery(state).stale_addresses
     return {
         managed.name: managed.desired
         for managed in survivors.responding_members
-        if managed.identity.address not in stale_addresses
-        and (status.revision if (status := survivors.get_instance_status(managed)).stopped else status.joined)
+        if managed.identity.address not in stale_addresses and has_data(managed)
     }
 
 
@@ -168,20 +175,21 @@ def find_intact_majority_error(
     without a quorum may not answer at its client port, so the report of its agent counts, too. The members in
     ``give_up`` do not count. During an unfinished recovery, the members must be stopped in any case.
     """
-    if state.recovery.unfinished or (view and view.has_quorum):
+    has_quorum = view and view.has_quorum
+    if state.recovery.unfinished or has_quorum:
         return None
     voters = view.voters if view else ()
     answering_hosts = {host for member in voters if member.health.reachable for host in member.hosts}
     left_behind = {*state.recovery.stale_addresses, *state.recovery.abandoned_addresses}
+
+    def is_running(managed: ManagedMember) -> bool:
+        is_answering = managed.identity.address in answering_hosts
+        return is_answering or _runs_steadily(survivors.get_instance_status(managed))
+
     running = sorted(
         managed.name
         for managed in survivors.members
-        if (
-            managed.identity.address in answering_hosts
-            or _runs_steadily(survivors.get_instance_status(managed))
-        )
-        and managed.identity.address not in left_behind
-        and managed.name not in give_up
+        if is_running(managed) and managed.identity.address not in left_behind and managed.name not in give_up
     )
     quorum_size = compute_quorum_size(len(voters or survivors.members))
     if len(running) < max(quorum_size, 2):  # A single member has no network between it and others.
@@ -204,15 +212,16 @@ def check_some_disk_has_room(survivors: SurvivingMembers, give_up: Collection[st
 
     The attempt would fail on each of them, and their data would stay intact. Older agents do not report their disks.
     """
-    # The observer reports an instance whose agent cannot write in the state UNKNOWN.
+
+    def is_candidate(managed: ManagedMember) -> bool:
+        status = survivors.get_instance_status(managed)
+        if status.state == READY:
+            return True
+        # The observer reports an instance whose agent cannot write in the state UNKNOWN.
+        return status.state == UNKNOWN and _is_disk_unwritable(status)
+
     candidates = [
-        managed
-        for managed in survivors.members
-        if managed.name not in give_up
-        and (
-            (status := survivors.get_instance_status(managed)).state == READY
-            or (status.state == UNKNOWN and _is_disk_unwritable(status))
-        )
+        managed for managed in survivors.members if managed.name not in give_up and is_candidate(managed)
     ]
     if not candidates or not all(
         _is_disk_unwritable(survivors.get_instance_status(managed)) for managed in candidates
