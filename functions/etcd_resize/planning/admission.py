@@ -67,6 +67,7 @@ def list_turns(history: Iterable[HistoryEntry], logical_id: str) -> list[Turn]:
                 turns[-1] = replace(turns[-1], ended_at=entry.time)
             if is_running:
                 turns.append(Turn(stack_status, entry.status == "DELETE_IN_PROGRESS", entry.time))
+
     return turns
 
 
@@ -103,19 +104,23 @@ def judge_event(
     has the answers that DescribeStacks has given meanwhile, with an empty string for each failed call.
     """
     check_not_superseded(event, lock, now)
+
     turns = [turn for turn in turns if turn.is_delete == event.is_delete]
     turn = _find_own_turn(event, lock, turns)
     has_ended = turn is not None and not turn.is_open
     has_stored_verdict = event.id == lock.event_id and lock.verdict.stack_status
     if has_stored_verdict and not has_ended:
         return lock.verdict
+
     verdict = EventVerdict(event.date, may_be_late=has_ended or not event.signed_at)
     if turn and turn.is_open and turn.stack_status:
         # A slow delivery, or a clock that is ahead, must not extend the claim to the turns of later events.
         claimed_at = max(turn.began_at, min(now, event.date + MAX_SIGNING_LEAD_SECONDS))
         return replace(verdict, stack_status=turn.stack_status, claimed_at=claimed_at)
+
     if not fallback_statuses:
         return None
+
     status = fallback_statuses[-1]
     if event.is_delete:
         # One outdated answer must not hide that an update is deleting the cluster.
@@ -136,6 +141,7 @@ def judge_event(
         is_late_by_status = is_at_rest and not may_be_outdated
         if is_late_by_history or is_late_by_status:
             raise Overtaken("CloudFormation no longer waits for this event")
+
     return replace(verdict, stack_status=status)
 
 

@@ -102,5 +102,6 @@ def find_disruption(step: Step | None, view: ClusterView) -> Disruption | None:
             effect = Effect.LEAD
         case _:
             return None
+
     assessment = assess_view(view)
     return Disruption(effect, tuple(assessment.select(member)), assessment)

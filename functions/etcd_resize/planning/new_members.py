@@ -97,6 +97,7 @@ def _find_version_obstacle(member: NewMember, cluster: RunningCluster) -> JoinOb
     error = releases.find_version_conflict(member.version, [cluster.version])
     if not error:
         return None
+
     text = error.problem.text
     parameter = member.version_parameter
     alternative = error.problem.remedy if new > running else ""
@@ -104,6 +105,7 @@ def _find_version_obstacle(member: NewMember, cluster: RunningCluster) -> JoinOb
     if parameter == "EtcdVersion":
         # Unlike a deployment, an upgrade looks up the checksum of the release.
         return JoinObstacle(text, VERSION_PARAMETERS, {parameter: working}, ("upgrade", working), alternative)
+
     # Without these parameters, new members get the cluster's minor version.
     cleared = dict.fromkeys(filter(None, (parameter, "EtcdVersion")), "")
     alternative = alternative or (f"point {parameter} to etcd {working}" if parameter else "")

@@ -190,6 +190,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
     new_members = [
         desired for desired in target.members if view is None or _find_cluster_member(view, desired) is None
     ]
+
     if view is None:
         steps = (
             _plan_refusal_if_new_instance_failed_or_incompatible(observed, new_members, ())
@@ -217,10 +218,12 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
                 *_plan_unprotect_removed_instances(target, view, progress),
             )
         )
+
         begins_with_removal = bool(steps) and isinstance(steps[0], RemoveMember)
         blocked = plan_wait_if_no_quorum(view) if begins_with_removal else None
         if blocked:
             steps = (blocked,)  # etcd would not respond, and a rollback would wait for it.
+
     return Plan(target.goal, tuple(steps))
 
 
@@ -320,17 +323,20 @@ def _plan_refusal_if_new_instance_failed_or_incompatible(
     for name, status in statuses:
         if status.state == FAILED:
             names_by_message.setdefault(status.last_message, []).append(name)
+
     problems = [
         f"{', '.join(names)} {'' if message.startswith(UNFIT_MESSAGE_PREFIX) else 'could not install etcd: '}{message}"
         for message, names in names_by_message.items()
     ]
     remedies = ["correct BaseUserData, the image, EtcdVersion or EtcdRelease"] if names_by_message else []
+
     for name, status in statuses:
         if error := releases.find_version_conflict_in_deployment(
             status.version, voter_versions
         ) or v2_api.find_v2_crash_error(status.last_message):
             problems.append(f"{name} cannot join: {error.problem.text}")
             remedies.append(error.problem.remedy)
+
     return (Refuse("; ".join(problems), "; ".join(dict.fromkeys(remedies))),) if problems else ()
 
 
@@ -368,9 +374,11 @@ def _plan_early_join_commands(
         _is_departing(target, member) and not member.health.serving for member in view.voters
     ):
         return ()
+
     ready = list(takewhile(lambda desired: observed.get_instance_status(desired).state == READY, new_members))
     if len(ready) == len(new_members):
         return ()
+
     commands = (
         JoinCommand(desired, _build_initial_cluster_option(target, view, desired), sent_early=True)
         for desired in ready[:2]
@@ -393,16 +401,19 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
             return (
                 Refuse(f"{first.identity.name} {status.last_message}", "check VolumeSize and the snapshot"),
             )
+
         exits = 0 if target.is_recovered else _count_failed_starts(status)
         if exits >= MAX_ETCD_EXITS:
             cause = explain_failed_start(first.name, status)
             return (Refuse(f"the etcd of {first.name} stopped {exits} times: {cause.text}", cause.remedy),)
+
         reason = f"{first.identity.name} has not started etcd yet"
         if status.may_have_failed_start or status.last_message.startswith(RESTORING_PREFIX):
             reason += f": {status.last_message or 'it has logged nothing'}"
         remedy = CHECK_OPTIONS_REMEDY
         if is_first_member_at_work(status):
             remedy = f"{SLOW_START_REMEDY}, or increase TimeoutSeconds. With little data, {remedy}"
+
         # The pauses must grow, because each poll takes processor time from an instance that restores a snapshot.
         return (
             Wait(
@@ -414,6 +425,7 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
                 extends_for_starts=True,
             ),
         )
+
     return (command,)
 
 
@@ -445,6 +457,7 @@ def _plan_join(
             return _plan_promotion(target, view, observed, progress, learner)
         if _is_departing(target, learner):
             return (RemoveMember(learner),)
+
     if not new_members:
         return ()
     if pending := plan_wait_if_learner_pending(view):
@@ -476,6 +489,7 @@ def _plan_add_learner(
         cause = explain_failed_start(name, status)
         reason = f"{name} was added {MAX_JOIN_ATTEMPTS} times, and its etcd did not start: {cause.text}"
         return (Refuse(reason, cause.remedy),)
+
     command, *later_commands = (
         JoinCommand(new_member, _build_initial_cluster_option(target, view, new_member))
         for new_member in new_members[:2]
@@ -483,14 +497,17 @@ def _plan_add_learner(
     unsent_commands = [
         later_command for later_command in later_commands if later_command not in progress.accepted_commands
     ]
+
     protection = (
         (ProtectInstance(desired.instance),) if _needs_instance_protection(target, progress, desired) else ()
     )
     add_steps = (AddLearner(desired.identity), StartEtcd(desired), *protection)
+
     if command not in progress.accepted_commands:
         return (command, *unsent_commands, *add_steps)
     if status.is_waiting_to_be_added:
         return (*add_steps, *unsent_commands)
+
     is_overdue = progress.waited_for == "unreachable" and progress.waited >= LEARNER_START_TIMEOUT_SECONDS
     if status.joined and is_overdue:
         return (command,)  # The member was removed externally, but still has its data.
@@ -519,12 +536,14 @@ def _plan_promotion(
     """
     if blocked := plan_wait_if_no_quorum(view):  # The learner would never receive its data.
         return (blocked,)
+
     desired = _find_desired_member(target.members, learner)
     assert desired  # noqa: S101 - for mypy
     status = observed.get_instance_status(desired)
     protection = (
         (ProtectInstance(desired.instance),) if _needs_instance_protection(target, progress, desired) else ()
     )
+
     cause = observed.learner_causes.get(learner.id)
     step = _plan_step_for_unready_learner(learner, desired, status, progress)
     if isinstance(step, Wait) and step.cause in {"data", "not serving"}:
@@ -535,6 +554,7 @@ def _plan_promotion(
         return (*protection, step)
     if step:
         return (step,)
+
     return (
         *protection,
         _delay_promotion_if_v2_api_may_crash_learner(view, learner, progress) or Promote(learner, cause),
@@ -572,10 +592,12 @@ def _plan_step_for_unready_learner(
         return Refuse(
             f"{name} has joined, but its etcd stopped {status.exit_count} times: {cause.text}", cause.remedy
         )
+
     if not learner.started:
         return _plan_learner_start(learner, desired, status, progress)
     if learner.health.serving:
         return None
+
     problem = learner.health.problem or "no answer"
     # Transferring a large database takes a long time, so there is no timeout while the instance responds.
     timeout = float("inf") if status.is_known else HEALTH_TIMEOUT_SECONDS
@@ -591,6 +613,7 @@ def _plan_learner_start(
         return Wait(
             "data", reason, poll_quickly=True, remedy="defragment the cluster, or use a faster InstanceType"
         )
+
     if StartEtcd(desired) not in progress.started:
         return StartEtcd(desired)
     if progress.waited_for == "unstarted" and progress.waited >= LEARNER_START_TIMEOUT_SECONDS:
@@ -638,6 +661,7 @@ def _build_initial_cluster_option(target: DesiredState, view: ClusterView, new_m
     ]
     other_members = [member for member in view.members if _find_desired_member(present, member) is None]
     names = [*(desired.name for desired in present), *(member.name for member in other_members)]
+
     other_entries = [
         (name if names.count(member.name) == 1 else f"{name}-{format_hex_id(member.id)}", url)
         for member in other_members
@@ -650,6 +674,7 @@ def _build_initial_cluster_option(target: DesiredState, view: ClusterView, new_m
         for member in [_find_cluster_member(view, desired)]
         for url in (member.peer_urls if member else [desired.identity.peer_url])
     ]
+
     return ",".join(f"{name}={url}" for name, url in (*other_entries, *desired_entries))
 
 
@@ -721,12 +746,14 @@ def _plan_dns_change(
     """
     if publication is None or not view.has_quorum:
         return ()
+
     voters = view.voter_hosts & target.addresses
     desired = frozenset(member.identity.address for member in target.members)
     if voters - desired - publication.withdrawn and desired <= voters:
         removals = _plan_voter_removals(target, view, progress)
         if any(isinstance(step, RemoveMember) and step.member.health.serving for step in removals):
             return (WithdrawAddresses(voters - desired, desired),)
+
     addresses = voters - publication.withdrawn
     if view.learners or publication.has_failed or addresses == publication.addresses:
         return ()
@@ -747,6 +774,7 @@ def _plan_voter_removals(
     departing = _list_departing_voters(target, view)
     if not departing:
         return ()
+
     staying = [member for member in view.voters if member not in departing]
     if not staying:
         return (
@@ -755,11 +783,14 @@ def _plan_voter_removals(
                 "delete the stack instead",
             ),
         )
+
     if blocked := _find_removal_blocker(target, view, departing, staying):
         return (blocked,)
+
     steps: list[Step] = []
     if not progress.snapshot_taken:
         steps.append(TakeSnapshot(choose_snapshot_source(view, avoid=departing)))
+
     dead = [member for member in departing if not member.health.serving]
     if publication and publication.blocker and dead != departing:
         return (
@@ -767,6 +798,7 @@ def _plan_voter_removals(
             *(RemoveMember(member) for member in dead if member != view.leader),
             publication.blocker,
         )
+
     if view.leader and view.leader in departing:
         steps.append(plan_leadership_transfer(view, view.leader, departing, progress.transfers))
     return (*steps, *map(RemoveMember, departing))
@@ -812,10 +844,12 @@ def _plan_unprotect_removed_instances(
         - progress.unprotected
         - {""}
     )
+
     steps = tuple(
         UnprotectInstance(instance)
         for instance in sorted(removed_instances)
         if target.protect or instance in target.protected
     )
+
     blocked = plan_wait_if_no_quorum(view) if removed_instances else None
     return (blocked,) if blocked else steps

@@ -112,16 +112,19 @@ def plan_wait_if_no_quorum(view: ClusterView) -> Wait | None:
     """Return a wait step if the cluster has no quorum. Its message names the members that must be started again."""
     if view.has_quorum:
         return None
+
     voters = view.voters
     down = [member for member in voters if not member.health.reachable]
     needed = compute_quorum_size(len(voters))
     advice = f"start {format_member_labels(down)}" if down else "wait until they have elected a leader"
+
     summary = "the cluster has no quorum"
     if assess_view(view).quorum == Quorum.UNKNOWN:
         summary = f"as far as the functions can see, {summary}"
     elif any(voter.health.leader == voter.id for voter in voters) and not down:
         summary = "the cluster serves no reads in time"
         advice = "its leader may be too slow"
+
     reason = (
         f"{summary}: {len(voters) - len(down)} of {len(voters)} voting members answer,"
         f" and {needed} must; {advice}"
@@ -240,6 +243,7 @@ def plan_wait_if_unhealthy(
     unhealthy_voters = [member for member in voters if not member.health.serving]
     if not unhealthy_voters:
         return None
+
     for member in unhealthy_voters:
         if own_hosts is not None and not member.hosts & set(own_hosts):
             reason = (
@@ -247,6 +251,7 @@ def plan_wait_if_unhealthy(
                 f" or if it is lost, run etcdctl member remove {format_hex_id(member.id)}, then deploy again"
             )
             return Wait("unhealthy", reason, HEALTH_TIMEOUT_SECONDS)
+
     reasons = ", ".join(
         f"{member.label} {'is not healthy' if member.started else 'has not started'}"
         for member in unhealthy_voters
@@ -389,12 +394,14 @@ def plan_leadership_transfer(
     assessment = assess_view(view)
     healthy = [voter for voter in assessment.voters if voter.is_serving]
     failures = Counter(format_hex_id(step.target.id) for step in attempts if step.leader.id == leader.id)
+
     for count in sorted({failures[voter.id] for voter in healthy}):
         candidates = [voter for voter in healthy if failures[voter.id] == count]
         if successor := choose_successor(assessment, candidates, assessment.select(*leaving)):
             return MoveLeader(
                 leader, next(voter for voter in view.voters if format_hex_id(voter.id) == successor.id)
             )
+
     reason = f"no member could lead a majority instead of {leader.label}"
     if view.links and view.links.broken:
         return plan_wait_until_safe(f"{reason}: {view.links.describe_broken_links()}", NETWORK_REMEDY)
@@ -480,12 +487,14 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
     blocker = plan_wait_if_no_quorum(view) or plan_refusal_if_alarm(view, change.quota)
     if not change.managed_addresses:
         blocker = blocker or plan_refusal_if_unreachable_urls(external_voters, unresolved_names)
+
     external_members = [member for member in view.members if not member.hosts & change.managed_addresses]
     if change.takes_ownership and external_members:
         labels = format_member_labels(external_members)
         reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {labels} with it"
         advice = "set ExistingEndpoints again. To remove these members, run etcd-resize adopt"
         blocker = blocker or Refuse(reason, advice)
+
     if change.replaces_members or change.size > len(change.managed_addresses):
         blocker = blocker or plan_refusal_if_downgrade_enabled(view)
     if change.size > len(change.managed_addresses):
@@ -495,6 +504,7 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
             or plan_refusal_if_wrong_peer_port(view.voters, change.managed_addresses)
             or plan_wait_if_unhealthy(external_voters, change.managed_addresses)
         )
+
     return Plan("look at the cluster before instances are made", (blocker,) if blocker else ())
 
 
@@ -514,6 +524,7 @@ def find_resize_blocker(
     ]
     needs_join = grows or any(member.role != Role.VOTER for member in staying)
     summary = f"no member can {'join' if grows else 'leave'}, because these are down"
+
     halted = {}
     for member in staying:
         instance = member.instance
@@ -521,12 +532,15 @@ def find_resize_blocker(
             continue
         if instance.is_stopped or instance.is_terminated:
             halted[member.name] = f"{member.name} (its instance {instance.id} is {instance.state})"
+
     changes_membership = needs_join or removes_voter
     if halted and changes_membership:
         return Refuse(f"{summary}: {', '.join(halted.values())}", format_replacement_remedy(halted))
+
     down = [member for member in staying if member.role == Role.VOTER and not member.may_vote]
     if not (grows and down):
         return None
+
     reason = f"{summary}: {join_names(down)}"
     remedy = format_replacement_remedy(member.name for member in down)
     if any(member.condition == Condition.LOST for member in down):

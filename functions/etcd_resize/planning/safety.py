@@ -73,11 +73,13 @@ def judge_stop(assessment: Assessment, members: Collection[AssessedMember]) -> V
     if len(voters) < MIN_FAULT_TOLERANT_VOTERS:
         warning = "Clients cannot write meanwhile, because a cluster of this size needs all its members."
         return Verdict(Risk.INTERRUPTION, warning)
+
     others = [voter for voter in voters if voter not in stopping]
     if not assessment.report.has_quorum:
         return _judge_stop_without_sight(assessment, stopping, others)
     if verdict := _prove_quorum(assessment, others, len(voters)):
         return verdict
+
     # If several members are too slow to serve, the first restart has to rely on the votes of the others.
     responding = [voter for voter in others if voter.is_responding]
     stops_one_unhealthy_member = len(stopping) == 1 and not stopping[0].is_serving
@@ -85,6 +87,7 @@ def judge_stop(assessment: Assessment, members: Collection[AssessedMember]) -> V
         return Verdict(
             Risk.UNVERIFIED, "Other members are not healthy, so clients may be unable to write meanwhile."
         )
+
     reason = f"without {join_names(stopping)}, the cluster has no quorum"
     return Verdict(Risk.UNSAFE, reason, _suggest_remedies(assessment, stopping))
 
@@ -100,6 +103,7 @@ def _judge_stop_without_sight(
             "The stack's functions cannot see etcd, but clients may still be using it. So the members restart one at"
             " a time, without a check that the others keep the quorum.",
         )
+
     return Verdict(
         Risk.UNSAFE,
         f"clients may still be using the cluster, and its quorum would then depend on {join_names(stopping)}",

@@ -69,10 +69,12 @@ def _iter_name_violations(
     for domain in constraints.excluded_domains:
         if inside := [name for name in dns_names if _is_in_domain(name, domain)]:
             yield f"the name constraints exclude DNS:{domain}, which covers {', '.join(inside)}"
+
     subject = f"CN={common_name}"
     prefixes = constraints.permitted_subjects
     if prefixes and not any(prefix.lower() in {"", subject.lower()} for prefix in prefixes):
         yield f"the name constraints permit only subjects under {' or '.join(prefixes)}, and not {subject}"
+
     if constraints.networks:
         # BoringSSL rejects a certificate with an IP address under such a CA, even if the address is permitted.
         yield (

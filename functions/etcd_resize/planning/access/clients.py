@@ -52,6 +52,7 @@ def check_new_client_name(
         )
     if name in {*reserved_names, SHARED_CLIENT_NAME}:
         raise Refused(f"the cluster itself uses the name {name}", "choose another one")
+
     existing = clients.find_unrevoked_certificates(name)
     if existing and kubernetes and not existing[-1].kubernetes:  # A renewal would keep the kind.
         raise Refused(
@@ -183,6 +184,7 @@ def mark_certificates_revoked(
             f"the revocation list is full, with {crl_size} certificates of the last three years",
             "change the certificate authority instead, see docs/guides/tls.md#change-the-certificate-authority",
         )
+
     certificates = (
         replace(issued, revoked=True) if issued in chosen else issued for issued in clients.certificates
     )
@@ -355,6 +357,7 @@ def find_crl_delivery_problems(
             f"the revocation list has not reached {', '.join(names)}, where revoked certificates still work"
         )
         remedy = "start the members that are down"
+
         # Members of release 0.2 cannot receive the list. They have no recorded release, which is also true
         # of some later members.
         if unversioned := [
@@ -364,18 +367,21 @@ def find_crl_delivery_problems(
             and not member.launch_settings["Release"]
         ]:
             remedy += f", and replace {', '.join(unversioned)}, which may be too old to receive the list"
+
         foreign_addresses = set(clients.members_missing_crl) - {member.identity.address for member in managed}
         if foreign := sorted(members[address] for address in foreign_addresses & members.keys()):
             remedy += (
                 f". This stack has not launched {', '.join(foreign)}, which cannot receive the list unless another"
                 " stack has. Revoke the certificates there yourself"
             )
+
         yield Problem(
             "revocation",
             text,
             f"{remedy}. The list is sent again each hour, and by {REPAIR_COMMAND}",
             REPAIR_COMMAND,
         )
+
     if clients.crl_copy_pending and copy_bucket:
         text = f"the revocation list has not reached {copy_bucket}, so a restore from there would undo a revocation"
         yield Problem(
@@ -402,6 +408,7 @@ def find_clients_that_auth_would_lock_out(
         elif name not in roles:
             text = f"{name} would be locked out, unless it logs in as a user of another name"
             yield Problem("client", text, f"run etcd-resize user add {name} with its --prefix")
+
     if has_kubernetes and not any(issued.kubernetes for issued in clients.newest_certificates):
         candidates = chain(["k8s"], (f"k8s-{number}" for number in count(2)))
         # client add refuses the name of a client, and that of a user without the role root.

@@ -140,11 +140,14 @@ def plan_add_user(
     if any(account.name == name for account in existing):
         command = format_command("etcd-resize", "user", "remove", *protect_operand(name))
         raise Refused(f"the user {name} exists", f"choose another name, or run {command} first")
+
     add_call: AuthCall = ("UserAdd", {"name": name, "password": password})
     if prefix is None:
         return [add_call, ("UserGrantRole", {"user": name, "role": ROOT})], []
+
     if name in roles:
         raise Refused(f"etcd has a role {name}, which other users may have", "choose another name")
+
     other_readers = _validate_prefix_and_find_other_readers(prefix, existing)
     permission = {
         "permType": "READWRITE",
@@ -168,6 +171,7 @@ def _check_prefix_syntax(prefix: str) -> None:
             f"the prefix {prefix!r} is not valid, because it has {character}",
             "it must be a path without spaces, in printable ASCII, like /service/orders/",
         )
+
     # Such a character was hardly meant as a part of the keys, so appending a slash would grant the wrong ones.
     if stray := re.search(rf"^[{QUOTE_CHARACTERS}`<]|[^\w/-]$", prefix):
         position = "begins" if stray.start() == 0 else "ends"
@@ -189,6 +193,7 @@ def _validate_prefix_and_find_other_readers(prefix: str, existing: Collection[Us
     Raise Refused if the prefix is invalid, or if it contains a whole key range of another user.
     """
     _check_prefix_syntax(prefix)
+
     prefix_start = prefix.encode()
     prefix_end = _compute_prefix_end(prefix.encode())
     functions_account = UserAccount(
@@ -200,6 +205,7 @@ def _validate_prefix_and_find_other_readers(prefix: str, existing: Collection[Us
         for range_start, range_end in account.ranges
         if prefix_start < range_end and range_start < prefix_end
     ]
+
     if contained_users := sorted({name for name, is_contained in overlapping if is_contained}):
         raise Refused(
             f"the prefix {prefix} contains keys of {', '.join(contained_users)}",
@@ -305,15 +311,18 @@ def compute_usage_by_prefix(revisions: Iterable[tuple[bytes, int, bool]]) -> dic
     for key, size, is_deletion in revisions:
         if not key:  # A restore bumps the revision with an entry that has no key.
             continue
+
         usage = usages.setdefault(get_key_prefix(key), PrefixUsage())
         usage.revisions += 1
         usage.size += size
+
         if is_deletion:
             usage.keys -= key in live_keys
             live_keys.discard(key)
         elif key not in live_keys:
             usage.keys += 1
             live_keys.add(key)
+
     return {prefix.decode(errors="backslashreplace"): usage for prefix, usage in usages.items()}
 
 

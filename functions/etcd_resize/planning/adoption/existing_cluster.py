@@ -95,6 +95,7 @@ def find_join_warnings(settings: NewMemberSettings, probes: PortProbes) -> Itera
     clients = probes.clients
     if (problem := _find_smaller_quota(settings, clients)) and not _is_nearly_full(settings, clients):
         yield problem
+
     unknown = {
         f"the quota (new members have QuotaBackendBytes={settings.quota})": all(
             probe.quota is None for probe in clients
@@ -109,6 +110,7 @@ def find_join_warnings(settings: NewMemberSettings, probes: PortProbes) -> Itera
             probe.connection == "unknown" for probe in probes.peers
         ),
     }
+
     if subjects := [subject for subject, is_unknown in unknown.items() if is_unknown]:
         yield Problem("unknown", f"the existing members did not reveal {', '.join(subjects)}")
 
@@ -171,9 +173,11 @@ def _find_login_obstacles(settings: NewMemberSettings, clients: Sequence[PortPro
             "clients can log in to the existing members by certificate, and new members would lock them out",
             "set ClientCertAuth=on",
         )
+
     if urls := [probe.url for probe in clients if probe.requires_certificate is False]:
         text = f"{urls[0]} accepts clients without a certificate, and new members would lock them out"
         yield Problem("client", text, SNAPSHOT_REMEDY)
+
     if any(probe.issues_jwt for probe in clients) and not settings.has_own_tokens:
         yield Problem(
             "client", "the existing members issue JWT tokens, which new members reject", SNAPSHOT_REMEDY
@@ -195,6 +199,7 @@ def _find_smaller_quota(settings: NewMemberSettings, clients: Sequence[PortProbe
     )
     if quota <= settings.quota:
         return None
+
     advised_quota = int(min(quota, MAX_QUOTA_BYTES))
     volume_gib = compute_min_volume_gib(advised_quota)
     volume = f" VolumeSize={volume_gib}" if volume_gib > settings.volume_gib else ""
@@ -247,6 +252,7 @@ def _describe_failed_connection(probe: PortProbe, port: str) -> Problem:
             f"the certificate authority in ExistingTlsBucketKey does not verify {place} ({probe.tls_error})",
             f"upload the cluster's CA with its whole chain. With two CAs or auto-TLS, {SNAPSHOT_REMEDY}",
         )
+
     name_options = (
         "--peer-cert-allowed-cn and -hostname" if port == "peer" else "--client-cert-allowed-hostname"
     )

@@ -66,6 +66,7 @@ def plan_next_removal(
     """
     goal = "remove an old member"
     old_members = list_old_members(view, state)
+
     if blocker := find_removal_blocker(view, state):
         return Plan(goal, (blocker,))
     if unexpected := [member for member in old_members if member.id not in confirmed_ids]:
@@ -73,6 +74,7 @@ def plan_next_removal(
         return Plan(goal, (Refuse(reason, "run etcd-resize adopt again"),))
     if not old_members or len(old_members) < len(confirmed_ids):
         return Plan(goal)
+
     steps: list[Step] = []
     if view.leader and view.leader in old_members:
         steps.append(plan_leadership_transfer(view, view.leader, old_members, progress.transfers))
@@ -122,6 +124,7 @@ def find_risks(survey: AdoptionSurvey) -> Iterator[Problem]:
             f"clients still use {format_member_labels(busy)}",
             "give them only the stack's members as endpoints, and restart them. Patroni also needs use_proxies: true",
         )
+
     old_voters = sum(not old.member.is_learner for old in survey.old_members)
     before, after = (size - compute_quorum_size(size) for size in (old_voters, survey.own_voters))
     if after < before:

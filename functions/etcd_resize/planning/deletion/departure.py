@@ -55,6 +55,7 @@ def plan_departure(
     """
     listed = (member for member in own_members if member.role != Role.ABSENT)
     leaving = tuple(sorted(listed, key=lambda member: (member.is_serving, member == assessment.leader)))
+
     if not assessment.report.has_quorum:
         return DeparturePlan(leaving, _explain_missing_quorum(assessment), is_safe=False)
     if not (voters := [member for member in leaving if member.role == Role.VOTER]):
@@ -62,6 +63,7 @@ def plan_departure(
     if has_corrupt_alarm:
         refusal = Problem("corrupt", "etcd has raised the alarm CORRUPT", CHECK_STATUS_REMEDY)
         return DeparturePlan(leaving, refusal, is_safe=False)
+
     unhealthy = [voter for voter in assessment.unhealthy_voters if voter not in leaving]
     if threat := _find_threat_to_quorum(assessment, voters, unhealthy):
         return DeparturePlan(leaving, threat, is_safe=False)
@@ -92,10 +94,12 @@ def _find_threat_to_quorum(
     if not staying:
         text = "the other members are learners, so no voter would be left"
         return Problem("learner", text, "promote or remove these learners")
+
     healthy = [voter for voter in staying if voter.is_serving]
     has_leader = assessment.leader not in leaving or choose_successor(assessment, healthy, leaving)
     if has_leader and not judge_removal(assessment, leaving).is_unsafe:
         return None
+
     text = f"the cluster would have no quorum without {join_names(leaving)}"
     if unhealthy:
         return Problem(

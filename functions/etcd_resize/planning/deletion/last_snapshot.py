@@ -243,6 +243,7 @@ def _choose_newest_source(evidence: DeletionEvidence) -> RecoverySource | None:
         and member.reported.has_answered
         and not is_named_corrupt(evidence.assessment, member)
     ]
+
     tried_uris = {source.uri for source in (*evidence.failures, *evidence.saved)}
     saved_revision = max((source.revision for source in evidence.saved), default=-1)
     sources = rank_recovery_sources(members, evidence.snapshots)

@@ -196,10 +196,12 @@ def assess_cluster(
     pairs += [
         (ReportedMember(), entry) for entry in unlisted.values() if report.managed or not report.members
     ]
+
     if report.has_quorum:
         known = {entry.name if entry else member.name for member, entry in pairs}
         missing = {*stack_members, *report.list_affected_members("stray")} - known
         pairs += [(ReportedMember(), StoredMember(name, "", "")) for name in missing]
+
     members = sorted(
         (_assess_member(report, member, entry, instances, stack_members) for member, entry in pairs),
         key=lambda member: member.name,
@@ -227,15 +229,18 @@ def _assess_member(
     )
     is_own = bool(stored) or not report.managed
     is_abandoned = not reported.id and name in report.abandoned
+
     role = Role.LEARNER if reported.learner else Role.VOTER
     if is_abandoned or (report.members and not reported.id):
         role = Role.ABSENT
+
     # The report files its evidence by name, so it cannot be attributed if two members share a name.
     has_evidence = is_own and sum(entry.name == name for entry in report.members or report.managed) <= 1
     figures = report.evidence.get(name, MemberFigures()) if has_evidence else MemberFigures()
     cause = next((cause for cause in report.causes if has_evidence and cause.member == name), None)
     instance = next((instance for instance in instances if address and instance.address == address), None)
     ids_by_name = {label: key for key, label in report.links.names.items()} if report.links else {}
+
     return AssessedMember(
         name=name,
         id=reported.id or (ids_by_name.get(name, name) if role == Role.VOTER else name),
@@ -277,6 +282,7 @@ def _assess_condition(
         return Condition.RESPONDING
     if figures.data_lost or reported.id in report.list_affected_members("data-gone"):
         return Condition.LOST
+
     has_never_started = reported.id and not reported.name
     has_fatal_cause = cause and cause.kind in _KINDS_THAT_STOP_ETCD and not figures.running
     is_down = has_never_started or has_fatal_cause or figures.fatal_error or figures.running is False

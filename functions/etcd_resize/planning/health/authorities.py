@@ -36,11 +36,13 @@ def find_expiring_ca_warning(
     expires = expiry.bundle if others else expiry.chain
     if expiry.signer <= now or expires - now >= CERTIFICATE_WARNING_DAYS * DAY_SECONDS:
         return None
+
     subject = "the certificate authority"
     if expires < expiry.signer:
         subject = (
             f"an issuer of {subject}" if expires == expiry.chain else "the previous certificate authority"
         )
+
     deploy = "etcd-resize deploy TlsAuthorities="
     command = ""
     if is_joined:
@@ -52,5 +54,6 @@ def find_expiring_ca_warning(
     else:
         step = "no certificate outlives it, so change it"
         command = f"{deploy}{signer},{signer + 1}"
+
     text = f"{subject} {'expires' if expires > now else 'expired'} on {format_date(expires)}"
     return Problem("ca-expiring", text, f"{step} (see {CA_CHANGE_HELP})", command)

@@ -89,9 +89,11 @@ def find_causes(members: Sequence[MemberEvidence], links: PeerLinks | None) -> I
         if member.is_learner and (cause := explain_learner(member, members)):
             yield replace(cause, member=member.name)
             continue
+
         has_tls_problem = member.health and member.health.failure is ProbeFailure.TLS
         if member.is_serving or member.status.data_lost:
             continue
+
         if has_tls_problem:  # The program that fails the handshake may not be the member's etcd.
             cause = find_cause_on_instance(member)
         elif member.is_responding:
@@ -211,6 +213,7 @@ def _find_network_problem(learner: MemberEvidence, leader: MemberEvidence, leade
     metrics = learner.metrics
     if not status.joined or (status.etcd_uptime_seconds or 0) < MAX_CONNECT_SECONDS:
         return None
+
     if leader.address in status.lossy_peers or learner.address in leader.status.lossy_peers:
         return Problem(
             "partition", "the network between it and the leader loses packets", _PACKET_LOSS_REMEDY
@@ -219,6 +222,7 @@ def _find_network_problem(learner: MemberEvidence, leader: MemberEvidence, leade
         return Problem(
             "partition", f"no connection reaches its port {PEER_PORT} over the network", NETWORK_REMEDY
         )
+
     is_stalled = leader.address in (status.stalled_peers or ()) or learner.address in (
         leader.status.stalled_peers or ()
     )
@@ -239,10 +243,12 @@ def _explain_responding_member(
     needed_peers = [leader] if leader else links.responding if links else ()
     if links and any(links.is_link_broken(member.member_id, peer) for peer in needed_peers):
         return Problem("partition", "etcd runs, but cannot reach other members")
+
     if disk_problem := _find_disk_problem(member):
         return disk_problem
     if not leader:
         return None
+
     if excessive_load := describe_excessive_load(member.client_load):
         return Problem("overload", f"it has {excessive_load}", OVERLOAD_REMEDY)
     if slow_fsyncs := member.recent_slow_fsyncs:
@@ -271,6 +277,7 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
     if not status.is_known and _IO_ERROR in status.last_message.lower():
         remedy = "a restart attaches the volume again, and checks its file system"
         return Problem("io-error", f"its disk fails ({_quote(status.last_message)})", remedy)
+
     if is_disk_full(status):
         figures = member.describe_low_disk()
         return Problem(
@@ -278,6 +285,7 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
         )
     if _NO_SPACE_ERROR in (status.fatal_error or "") and member.describe_low_disk():
         return Problem("disk", f"its disk is too full ({member.describe_low_disk()})", _FULL_DISK_REMEDY)
+
     # An agent of release 0.6 or older measures nothing, but it may pass on the error of a failed write. The rest
     # of its message is not quoted, because it can name keys.
     if (
@@ -293,6 +301,7 @@ def find_cause_on_instance(member: MemberEvidence) -> Problem | None:
     """Return the reason that the agent reports for an etcd that does not respond, or None if it reports none."""
     status = member.status
     error = _quote_fatal_error(member)
+
     if status.stopped:
         return Problem("stopped", "a repair or a restore has stopped etcd")
     if cause := _find_resource_problem(member):
@@ -300,6 +309,7 @@ def find_cause_on_instance(member: MemberEvidence) -> Problem | None:
     if status.has_wrong_permissions:
         text = f"its files have the wrong owner or mode, and etcd has exited with {error}"
         return Problem("permissions", text, "a restart of the instance corrects them, and keeps the data")
+
     if error:
         remedy = (
             f"etcd-resize logs {format_command(member.name)} shows more."
@@ -309,6 +319,7 @@ def find_cause_on_instance(member: MemberEvidence) -> Problem | None:
         return Problem("crash", f"etcd has exited with {error}", remedy)
     if status.state == FAILED:
         return Problem("crash", f"its installation has failed with {_quote(status.last_message)}")
+
     has_expired = status.certificate_days is not None and status.certificate_days <= 0
     expiry = Problem("certificate", "its certificate has expired", "a restart does not renew it")
     return expiry if has_expired else None
@@ -354,6 +365,7 @@ def _find_exhausted_resource(member: MemberEvidence) -> Problem | None:
         )
     if any(error in (status.fatal_error or "") for error in _NO_MEMORY_ERRORS):
         return Problem("out-of-memory", "the instance has too little memory", MEMORY_REMEDY)
+
     # An earlier kill does not explain an etcd that has since run for long, or has exited with an error of its own.
     if (
         status.memory_kills
@@ -406,6 +418,7 @@ def find_partition(links: PeerLinks | None) -> Problem | None:
     """Return a problem that names the members which cannot reach each other, and what that means for the quorum."""
     if not (links and links.broken):
         return None
+
     text = f"the network between members is broken: {links.describe_broken_links()}"
     if links.can_form_quorum():
         indispensable = [
@@ -416,6 +429,7 @@ def find_partition(links: PeerLinks | None) -> Problem | None:
             if indispensable
             else ""
         )
+
     remedy = f"{NETWORK_REMEDY}. etcd-resize logs with a member's name shows why its connections fail"
     return Problem("partition", text, remedy)
 

@@ -144,12 +144,15 @@ def _find_divergence(observed: ComparisonInput, managed: ManagedMember) -> Diver
     status = observed.get_status(managed)
     earlier = next((entry for entry in observed.earlier if entry.instance == managed.instance), None)
     answer = observed.outsiders.get(managed.identity.address)
+
     if answer and answer.has_split:
         current = _build_divergence(observed, managed, "split", answer.cluster_id)
         # A member that still serves its own cluster has not been isolated, whatever was saved earlier.
         return replace(current, cluster_revision=earlier.cluster_revision) if earlier else current
+
     if (listed and listed.health.serving) or (status.data_lost and not answer):
         return None
+
     has_returned = bool(earlier and earlier.kind == "split" and listed and listed.health.reachable)
     revision = observed.get_revision(managed)
     if earlier and not has_returned and (earlier.snapshot or status.stopped or earlier.kind != "stranded"):
@@ -211,6 +214,7 @@ def _find_stranded_members(
     size = len(view.voters) if view else len(state.members) + len(state.external_endpoints)
     if not split_count or (view and view.has_quorum) or size - split_count >= compute_quorum_size(size):
         return []
+
     diverged = {divergence.instance for divergence in divergences}
     return [
         _build_divergence(observed, managed, "stranded")
@@ -226,6 +230,7 @@ def _describe_divergence(divergence: Divergence) -> Problem:
     cluster = (
         f"revision {divergence.cluster_revision}" if divergence.cluster_revision else "an unknown revision"
     )
+
     text = {
         "split": f"{name} has split off into another cluster ({divergence.cluster_id}), which has reached {data}."
         f" The stack's cluster was at {cluster}, and lacks all writes that clients have sent to {name} since the split",
@@ -234,6 +239,7 @@ def _describe_divergence(divergence: Divergence) -> Problem:
         "ahead": f"{name} is ahead of the cluster, so it has newer data: {data}, whereas the cluster was at {cluster}",
         "stranded": f"{name} has {data} of the stack's cluster, but too many members have split off for a quorum",
     }[divergence.kind]
+
     if divergence.snapshot:
         return Problem("split", f"{text}. Its database is saved in {divergence.snapshot}", member=name)
     remedy = (
@@ -267,6 +273,7 @@ def _find_changed_registrations(
     for managed in members:
         if not (listed := observed.find_listed_member(managed)):
             continue
+
         name = managed.name
         address = managed.identity.address
         member_id = format_hex_id(listed.id)
@@ -276,6 +283,7 @@ def _find_changed_registrations(
                 " outside the stack. The next change of the members records the new ID"
             )
             yield Problem("changed", text, member=member_id)
+
         if all((parse_host(url), urlsplit(url).port) != (address, PEER_PORT) for url in listed.peer_urls):
             expected = managed.identity.peer_url
             text = (
@@ -290,11 +298,13 @@ def _find_lost_revisions(observed: ComparisonInput) -> Iterator[Problem]:
     view = observed.own_view
     recovery = observed.state.recovery
     snapshot = snapshot_names.parse_name(observed.newest_snapshot)
+
     if not (view and view.leader and snapshot) or snapshot.is_final:
         return
     # A recovery discards writes on purpose. Before release 0.7, its time was not recorded.
     if recovery.number and not 0 < recovery.started_at < snapshot.time.timestamp():
         return
+
     if 0 < observed.cluster_revision < snapshot.revision:
         text = (
             f"the cluster has lost writes: its leader {view.leader.name} is at revision {observed.cluster_revision},"

@@ -84,6 +84,7 @@ def select_names_to_check(
         return None
     if {member.domain for member in state.dns_names} != {domain}:
         return None
+
     hosts = [parse_host(url) for url in deployed.outputs.get("ClientEndpoints", derived_endpoints).split(",")]
     if set(hosts) <= state.addresses:
         member_names = sorted(f"{managed.name}.{domain}".lower() for managed in state.members)
@@ -93,6 +94,7 @@ def select_names_to_check(
         )
     if any(map(is_ip_address, hosts)):
         return NameEvidence(domain)
+
     # After a failed rollback, the output can have the names of another domain, or of members that have left.
     own_names = list_expected_addresses(state, domain)
     return NameEvidence(domain, tuple(host for host in hosts if host in own_names))
@@ -117,6 +119,7 @@ def add_records(
     own_identifiers = {f"{member.name}-{marker}" for member in state.dns_names for marker in OPPOSITE_MARKER}
     addresses: dict[str, tuple[str, ...]] = {}
     foreign_names = set()
+
     for record in records:
         name, record_type, identifier = get_record_key(record)
         if name in own_names and record_type in {"A", "CNAME"}:
@@ -124,6 +127,7 @@ def add_records(
             addresses[name] = tuple(sorted({*addresses.get(name, ()), *values}))
             if identifier not in own_identifiers:
                 foreign_names.add(name)
+
     history = update_listed_names(evidence.history, state.dns_names[0].zone, addresses, now)
     return replace(evidence, history=history, is_listed=True, foreign_names=frozenset(foreign_names))
 
@@ -191,11 +195,13 @@ def judge_names(
     certificate_text = "; ".join(
         f"the certificate of {member} is not valid for {', '.join(uncovered[member])}" for member in misnamed
     )
+
     if not evidence.is_applicable:
         notice = Problem(
             "automatic", certificate_text, f"the hourly renewal or {REPAIR_COMMAND} corrects that"
         )
         return NameVerdict(None, misnamed, (notice,) if misnamed else ())
+
     addresses = {name: _find_addresses(evidence, name, members, now) for name in evidence.names}
     warnings = list(_describe_missing_names(evidence))
     for name, current in addresses.items():
@@ -204,6 +210,7 @@ def judge_names(
             warnings += _describe_misdirected_name(evidence, name, current, members)
     if misnamed:
         warnings.append(Problem("certificate", certificate_text, "renew the certificates", REPAIR_COMMAND))
+
     pem_by_address = {identity.address: pem for identity, pem in certificates.items()}
     # The expiry has a finding of its own in the health report.
     expired = {
@@ -214,6 +221,7 @@ def judge_names(
         _judge_name(name, addresses[name], unexpired, pem_by_address, is_looked_up=name in evidence.lookups)
         for name in evidence.endpoint_names
     }
+
     serves_new_clients = True if True in outcomes else None if None in outcomes else False
     problems = (_describe_lockout(evidence),) if serves_new_clients is False else ()
     return NameVerdict(serves_new_clients, misnamed, tuple(warnings), problems)
@@ -245,12 +253,14 @@ def _find_addresses(
         return [address for address, member in members.items() if _belongs_to(name, member, evidence.domain)]
     if (listed := evidence.history.listed.get(name)) is None:
         return ()
+
     if (lookup := evidence.lookups.get(name)) is None:
         # The VPC does not use the zone at all if not even the domain resolves.
         is_zone_unused = evidence.domain in evidence.lookups and not any(
             other.addresses for other in evidence.lookups.values()
         )
         return () if is_zone_unused else listed.addresses or None
+
     if stale := set(lookup.addresses) & set(listed.list_stale_addresses(now)):
         return sorted(set(lookup.addresses) - stale | set(listed.addresses)) or None
     return lookup.addresses
@@ -295,6 +305,7 @@ def _describe_missing_names(evidence: NameEvidence) -> Iterator[Problem]:
     elif missing:
         text = f"the hosted zone {zone} has no address for {', '.join(missing)}"
         yield Problem("dns-record", text, "write the records again", REPAIR_COMMAND)
+
     errors = {name: lookup.error for name, lookup in evidence.lookups.items() if not lookup.addresses}
     for name in list(errors):
         if not evidence.history.listed[
@@ -332,8 +343,10 @@ def _describe_misdirected_name(
     ]
     if not wrong:
         return
+
     owners = (f"{address} ({members.get(address, 'no member of this cluster')})" for address in wrong)
     text = f"{name} leads to {', '.join(owners)}"
+
     zone = evidence.history.zone
     listed = evidence.history.listed[name].addresses
     if listed and not set(wrong) <= set(listed):

@@ -194,6 +194,7 @@ def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterat
     """Yield warnings about members that keep dropping out, and about those that work but may stop soon."""
     yield from _find_deleted_files(members)
     yield from filter(None, [find_overload({member.name: member.client_load for member in members})])
+
     serving = [member for member in members if member.is_serving]
     if low := {member.name: text for member in serving if (text := member.describe_low_disk())}:
         figures = ", ".join(f"{name} has {text}" for name, text in low.items())
@@ -203,6 +204,7 @@ def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterat
             f"a replacement gets an empty volume, and VolumeSize makes it larger ({DISK_HELP})",
             f"etcd-resize replace {format_command(*low)}",
         )
+
     for member in members:
         if member.history and is_flapping(member.history, now):
             yield Problem(
@@ -213,6 +215,7 @@ def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterat
                 f" etcd-resize replace {format_command(member.name)} moves it to a new instance",
                 member=member.member_id,
             )
+
     for member in serving:
         if not member.is_learner:  # The module ``causes`` reports the same about a learner.
             yield from _find_resource_warnings(member)
@@ -222,11 +225,13 @@ def _find_deleted_files(members: Sequence[MemberEvidence]) -> Iterator[Problem]:
     """Yield a warning if members work with files that were deleted, with the commands that save their data."""
     if not (affected := [member for member in members if member.deleted_files]):
         return
+
     subjects = [
         f"the {label} of {', '.join(names)}"
         for file, label in ((DATABASE_FILE, "database file"), (WAL_FILES, "write-ahead log"))
         if (names := [member.name for member in affected if file in member.deleted_files])
     ]
+
     commands = [
         "etcd-resize snapshot",
         format_command("etcd-resize", "replace", *(member.name for member in affected)),
@@ -238,6 +243,7 @@ def _find_deleted_files(members: Sequence[MemberEvidence]) -> Iterator[Problem]:
     ):
         # This writes the database to a new file of the same name.
         commands.insert(0, "etcd-resize defragment")
+
     yield Problem(
         "deleted-files",
         f"{' and '.join(subjects)} {'was' if len(subjects) == 1 else 'were'} deleted. etcd still has the data, but"
@@ -254,17 +260,20 @@ def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
     if member.status.disk_read_only:
         text = f"the disk of {name} is read-only, so etcd will stop"
         yield Problem("read-only", text, "", f"etcd-resize replace {format_command(name)}", member_id)
+
     if kills := member.status.memory_kills:
         text = f"{name} runs again, but {describe_memory_kills(kills)}"
         yield Problem("out-of-memory", text, MEMORY_REMEDY, member=member_id)
     elif (load := member.client_load) and is_memory_exhausted_for_unknown_reason(load):
         text = f"{name} is running out of memory ({describe_memory_usage(load)})"
         yield Problem("out-of-memory", text, MEMORY_REMEDY, member=member_id)
+
     if open_files := member.describe_open_files():
         text = (
             f"{name} uses {open_files}, and accepts no more connections when only {RESERVED_FILES} are left"
         )
         yield Problem("open-files", text, OPEN_FILES_REMEDY, member=member_id)
+
     if (slow_fsyncs := member.recent_slow_fsyncs or 0) >= SLOW_FSYNCS_FOR_WARNING:
         text = f"the volume of {name} is slow ({describe_slow_fsyncs(slow_fsyncs)})"
         yield Problem("slow-fsync", text, SLOW_VOLUME_REMEDY, member=member_id)

@@ -61,6 +61,7 @@ def build_links_from_metrics(
     if metrics_by_id:
         connected = {peer for figures in metrics_by_id.values() for peer in figures.connected_peers}
         responding = [member for member in responding if member in metrics_by_id or member in connected]
+
     measured = [member for member in responding if member in metrics_by_id]
     silent = {(member, peer) for member, figures in metrics_by_id.items() for peer in figures.silent_peers}
     return PeerLinks(
@@ -90,6 +91,7 @@ def mark_silent_peers(
         return replace(later, silent_peers=later.connected_peers)
     if view is None or view.leader is None:
         return later
+
     leader = format_hex_id(view.leader.id)
     # A learner counts as serving as soon as it reports its status, which needs no contact with the leader.
     is_serving = any(
@@ -149,6 +151,7 @@ def add_agent_reports(
         for peer in status.stalled_peers or ()
         if identity.address in id_by_address and peer in id_by_address
     }
+
     recently_started = {
         figures.member_id
         for figures in metrics.values()
@@ -159,6 +162,7 @@ def add_agent_reports(
         for identity, status in statuses.items()
         if status.stalled_peers is not None
     }
+
     links = add_stalled_connections(links, stalled, recently_started)
     unwatched = tuple(member for member in links.responding if member not in watched)
     return replace(links, unwatched=unwatched)

@@ -86,6 +86,7 @@ def describe_excessive_load(load: ClientLoad | None) -> str:
         (load.pending_writes, MAX_PENDING_WRITES, "{:,} pending writes"),
     )
     clauses = [text.format(count) for count, limit, text in figures if count and count > limit]
+
     if _is_memory_filled_by_clients(load):
         # The watchers can be both too many and the largest consumer of memory.
         largest = describe_largest_load(load)

@@ -60,6 +60,7 @@ def update_history(
     """
     known = previous.members if previous.cluster_id == cluster_id else {}
     metrics_by_id = {figures.member_id: figures for figures in metrics}
+
     learners = {
         member: _record_counters(
             previous.learners.get(member, MemberHistory()), now, metrics_by_id.pop(member)
@@ -67,6 +68,7 @@ def update_history(
         for member in list(metrics_by_id)
         if links and member not in links.voters
     }
+
     members = {}
     for member in links.voters if links else known:
         is_reachable = bool(links and member in links.responding)
@@ -74,6 +76,7 @@ def update_history(
         has_dropped_out = _has_dropped_out(member, before, known, metrics_by_id, is_reachable=is_reachable)
         # A member that returns was counted when it left.
         returns = _count_returns_to_leader(member, known, metrics_by_id, now) - (not before.reachable)
+
         history = _record_counters(before, now, metrics_by_id.get(member))
         new_dropouts = 0 if member in restarted else min(max(has_dropped_out, returns), FLAPPING_DROPOUTS)
         dropouts = (*history.dropouts, *[now] * new_dropouts)
@@ -82,6 +85,7 @@ def update_history(
             reachable=is_reachable,
             dropouts=tuple(time for time in dropouts if now - time < DROPOUT_WINDOW_SECONDS),
         )
+
     links_broken_since = (previous.links_broken_since or now) if links and links.broken else None
     return HealthHistory(cluster_id, members, links_broken_since, learners=learners)
 
@@ -105,6 +109,7 @@ def _has_dropped_out(
         return False
     if member in metrics_by_id and _has_restarted(before, metrics_by_id[member]):
         return True
+
     verdicts = [
         figures.disconnects.get(member, 0) > known[peer].disconnects.get(member, 0)
         for peer, figures in metrics_by_id.items()
@@ -162,6 +167,7 @@ def _record_counters(before: MemberHistory, now: float, figures: MemberMetrics |
     recent = tuple(entry for entry in before.new_slow_fsyncs if now - entry[0] < SLOW_FSYNC_WINDOW_SECONDS)
     if figures is None:
         return replace(before, new_slow_fsyncs=recent)
+
     is_same_process = before.started_at is not None and not _has_restarted(before, figures)
     if is_same_process:
         baseline = before.slow_fsyncs
@@ -171,6 +177,7 @@ def _record_counters(before: MemberHistory, now: float, figures: MemberMetrics |
         baseline = None  # The slow fsyncs that an old process has counted may be old, too.
     if baseline is not None and figures.slow_fsyncs is not None and figures.slow_fsyncs > baseline:
         recent += ((now, figures.slow_fsyncs - baseline),)
+
     return replace(
         before,
         started_at=before.started_at if is_same_process else figures.started_at,

@@ -78,6 +78,7 @@ def plan_ca_rotation(
             " another certificate authority: replace each member that does not respond"
         )
         return Plan(goal, (Wait("silent", reason, HEALTH_TIMEOUT_SECONDS),))
+
     steps: list[Step] = [
         RenewMemberCertificate(member)
         for member in view.voters
@@ -85,9 +86,11 @@ def plan_ca_rotation(
     ]
     if progress.joined and progress.healthy_for < stabilization:
         steps.append(WaitUntilStable(stabilization))
+
     remaining = [member for member in view.voters if not trust_by_id[member.id].trusts_current_authorities]
     for member in sorted(remaining, key=lambda member: (member == view.leader, member.name)):
         steps += [*_prepare_restart(view, member, progress), RestartMember(member)]
+
     return Plan(
         goal,
         tuple(steps),
@@ -176,6 +179,7 @@ def plan_defragmentation(
         if member.id not in progress.defragmented
         and (member.id in without_file or not _can_skip_defragmentation(member, quotas))
     ]
+
     blocker = (
         _find_defragmentation_blocker(view, quotas)
         if remaining
@@ -185,6 +189,7 @@ def plan_defragmentation(
     )
     if blocker:
         return Plan(goal, (blocker,))
+
     return Plan(
         goal,
         _build_defragmentation_steps(view, remaining, progress, quotas, draining),
@@ -214,6 +219,7 @@ def plan_auto_defragmentation(
         return Plan(goal, (wait_step,))
     if resizing or _find_defragmentation_blocker(view, quotas):
         return Plan(goal)
+
     quota = min(quotas.values(), default=int(ETCD_DEFAULTS["QuotaBackendBytes"]))
     remaining = [
         member
@@ -223,6 +229,7 @@ def plan_auto_defragmentation(
         and is_worth_defragmenting(member.health, quota)
         and not judge_restart(view, member).is_unsafe
     ]
+
     return Plan(
         goal,
         _build_defragmentation_steps(view, remaining, progress, quotas, draining),
@@ -290,6 +297,7 @@ def find_revision_regression(snapshots: Iterable[str]) -> str:
     highest_revision = 0
     highest_snapshot = ""
     latest_revision = 0
+
     for snapshot in snapshots:
         if name := snapshot_names.parse_name(snapshot):
             latest_revision = name.revision
@@ -300,6 +308,7 @@ def find_revision_regression(snapshots: Iterable[str]) -> str:
             elif latest_revision >= highest_revision:
                 highest_revision = latest_revision
                 highest_snapshot = snapshot
+
     return highest_snapshot if latest_revision < highest_revision else ""
 
 
@@ -355,4 +364,5 @@ def _build_defragmentation_steps(
             if member.id not in progress.drained:
                 steps.append(Drain(member))
         steps.append(Defragment(member))
+
     return tuple(steps) or plan_disarm_nospace_alarm(view, quotas, disarmed=progress.disarmed)

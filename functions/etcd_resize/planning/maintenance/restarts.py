@@ -56,11 +56,13 @@ def plan_next_restart(
     """
     if refusal := _find_restart_refusal(assessment, names):
         return refusal
+
     members = list(filter(None, map(assessment.find_member, names)))
     unhealthy = [member for member in members if not member.is_serving]
     for batch in (unhealthy, [member for member in unhealthy if not member.may_vote]):
         if batch and judge_stop(assessment, batch).risk == Risk.NONE:
             return RestartBatch(batch)
+
     member = min(unhealthy or members[:1], key=lambda member: judge_stop(assessment, [member]).risk)
     if (verdict := judge_stop(assessment, [member])).is_unsafe:
         return RestartRefusal(str(verdict), may_be_transient=True)
@@ -76,6 +78,7 @@ def _find_restart_refusal(assessment: Assessment, names: Sequence[str]) -> Resta
     """Return a refusal if the members' health cannot be checked, or if one of them is not part of the cluster."""
     if assessment.report.is_login_rejected:
         return RestartRefusal("; ".join(assessment.report.problems))
+
     for name in names:
         member = assessment.find_member(name)
         if assessment.report.has_quorum and (member is None or member.role == Role.ABSENT):
@@ -112,12 +115,14 @@ def plan_revival(assessment: Assessment, excluded_addresses: Collection[str]) ->
             member.is_responding or member.instance.is_terminated or member.address in excluded_addresses
         )
     ]
+
     if not silent or assessment.report.is_login_rejected:
         return None
     if assessment.quorum != Quorum.UNKNOWN:
         return RestartBatch(silent) if judge_stop(assessment, silent).risk == Risk.NONE else None
     if stopped := [member for member in silent if member.instance and member.instance.is_stopped]:
         return RestartBatch(stopped)
+
     warning = (
         f"The stack's functions cannot see {join_names(silent)}, so the quorum is unknown. If clients can still write,"
         " stop here, and run etcd-resize status, which says what to check. Otherwise, these members restart one at a"
@@ -155,14 +160,17 @@ def explain_wait_for_quorum(
             f"If the quorum does not return, {REPAIR_COMMAND} may then restart the silent members, and wait up to"
             f" {minutes} min again for each"
         )
+
     if len(assessment.voters) > 1:
         yield (
             "A restarted etcd also stays silent until it has a quorum, so members that cannot reach each other at port"
             f" {PEER_PORT} look the same"
         )
+
     batch = plan_revival(assessment, {*excluded_addresses, *(member.address for member in pending.members)})
     if lossless_advice := batch and describe_restart_without_wait(assessment, batch.members[0]):
         yield lossless_advice
+
     if not (
         lossless_advice and any(may_work_unseen_without(assessment, member) for member in pending.members)
     ):

@@ -36,12 +36,14 @@ def build_dns_records(member: MemberNames, *, tls: bool) -> list[DnsRecord]:
     """
     ssl_suffix = "-ssl" if tls else ""
     weight = 2 if member.marker == "green" else 1
+
     values = {
         (member.host_name, "A"): member.address,
         (member.domain, "A"): member.address,
         (f"_etcd-client{ssl_suffix}._tcp.{member.domain}", "SRV"): f"0 {weight} 2379 {member.host_name}",
         (f"_etcd-server{ssl_suffix}._tcp.{member.domain}", "SRV"): f"0 {weight} 2380 {member.host_name}",
     }
+
     return [
         {
             "Name": record_name,
@@ -92,6 +94,7 @@ def plan_record_changes(
         for member in published
         for record in build_dns_records(member, tls=tls)
     }
+
     vacant_names = set(staying_names) - {member.name for member in published}
     obsolete_keys = {
         get_record_key(record)
@@ -102,6 +105,7 @@ def plan_record_changes(
     remaining_names = {key[:2] for key in (existing_by_key.keys() - obsolete_keys) | desired.keys()}
     if any((member.domain, "A") not in remaining_names for member in members):
         obsolete_keys = set()
+
     present = {key: record for key, record in desired.items() if key in existing_by_key}
     wrong = tuple(
         record
@@ -130,6 +134,7 @@ def exclude_edited_records(
         for record in existing
         if (get_record_key(record), get_record_values(record)) not in own
     }
+
     return replace(
         changes,
         wrong=tuple(record for record in changes.wrong if get_record_key(record) not in edited),
@@ -187,10 +192,12 @@ def with_requested_names(
         for member in state.dns_names
         if member.domain == domain and member.address not in desired_addresses
     )
+
     places = {member.place for member in names or stored if member.domain == domain}
     abandoned = tuple(member for member in stored if member.place not in places) or tuple(
         member for member in state.abandoned_dns_names if member.place not in places
     )
+
     # Release 0.2 has no names, and its function would roll this update back without writing the state.
     is_takeover = state.has_data and not state.reconciled_member_lists
     has_moved = {member.place for member in names} != {member.place for member in state.dns_names}
@@ -217,6 +224,7 @@ def _list_names_to_turn_on(state: State, requested: Sequence[MemberNames]) -> tu
         if managed.identity.address not in {member.address for member in abandoned}
         and (abandoned or any(str(managed.desired) not in last for last in state.reconciled_member_lists[:1]))
     ]
+
     joined = (
         replace(
             first,

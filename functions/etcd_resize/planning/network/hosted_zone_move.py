@@ -63,11 +63,13 @@ def find_competing_zone_problem(move: ZoneMove) -> Problem | None:
     target = move.target
     if not answering or answering.id == target.id or len(answering.name) < len(target.name):
         return None
+
     if answering.name == target.name:
         text = f"the VPC uses its private zone {answering}, and not the zone {target.id} of the same name"
         return Problem(
             "refused", text, f"set HostedZoneId={answering.id}, or associate {target.id} with the VPC instead"
         )
+
     text = f"the VPC's zone {answering} would hide {move.domain} in the zone {target}"
     if answering.id == move.own_zone_id:
         return Problem(

@@ -48,6 +48,7 @@ def lacks_route_to_s3(
     """
     if not table or not table.get("Routes") or table.get("OwnerId", account_id) != account_id:
         return False
+
     has_endpoint = any(
         endpoint["ServiceName"].endswith(".s3")
         and (
@@ -103,12 +104,14 @@ def find_new_stack_route_problem(
         for subnet in subnets
         if (table := tables_without_s3.get(subnet)) and table not in named_tables
     }
+
     blocks_proxy = bool(cut_off) and all(subnet in cut_off for subnet in subnets)
     blocks_member = parameters.get("PublicAddresses") != "on" and any(
         subnet in cut_off for subnet in subnets[: int(parameters["ClusterSize"])]
     )
     if not (blocks_proxy or blocks_member):
         return None
+
     tables = ",".join(dict.fromkeys((*named_tables, *cut_off.values())))
     region = stack_id.split(":")[3]
     deletion = format_command("sam", "delete", "--stack-name", parse_stack_name(stack_id), "--region", region)
@@ -135,6 +138,7 @@ def find_subnet_move_problem(
     }
     if not added or all(subnet in tables_without_s3 for subnet in before):
         return None
+
     return Problem(
         "refused",
         f"there is no route to S3 from {', '.join(added)}, so no member could start there",
@@ -231,6 +235,7 @@ def plan_acquire_s3_endpoint(
     """
     managed = [endpoint for endpoint in endpoints if ROUTE_TABLES_TAG in endpoint.tags]
     stack_tag = {STACK_TAG_PREFIX + parse_stack_name(stack): stack}
+
     for old in endpoints:
         if old.tables and _is_resource_of_stack(old, stack):
             # Up to release 0.4, the endpoint was a resource of the stack, so the update to this release may delete
@@ -246,12 +251,14 @@ def plan_acquire_s3_endpoint(
                 **stack_tag,
             }
             return CreateEndpoint(frozenset(), tags, copy_policy_from=old.id)
+
     if uncovered_tables := tables.difference(*(endpoint.tables for endpoint in endpoints)):
         if managed:
             return MoveRouteTables(uncovered_tables, "", managed[0].id)
         return CreateEndpoint(
             uncovered_tables, {ROUTE_TABLES_TAG: _format_route_tables_tag(uncovered_tables), **stack_tag}
         )
+
     for endpoint in endpoints:
         used_tables = endpoint.tables & tables
         if used_tables and (ROUTE_TABLES_TAG in endpoint.tags or _is_left_by_earlier_stack(endpoint, stack)):
@@ -278,6 +285,7 @@ def plan_release_s3_endpoint(
     used_endpoint = next((endpoint for endpoint in endpoints if stack_tag in endpoint.tags), None)
     if not used_endpoint:
         return None
+
     predecessor = next(
         (endpoint for endpoint in endpoints if endpoint.id == used_endpoint.tags.get(PREDECESSOR_TAG)), None
     )

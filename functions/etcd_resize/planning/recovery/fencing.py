@@ -57,20 +57,24 @@ def check_recovery_can_leave_running(
     causes = []
     outlooks = []
     conditions = []
+
     if unstopped:
         labels = ", ".join(f"{member} ({instance})" for instance, member in unstopped.items())
         causes.append(f"EC2 cannot stop {labels}, so etcd may still run there")
         outlooks.append("They are stopped as soon as EC2 allows it, and etcd-resize status warns until then.")
         conditions.append("their availability zone works")
+
     for instance, member in (foreign or {}).items():
         causes.append(
             f"{instance} has the address of {member}, but is not of this stack, and may run a copy of it"
         )
         outlooks.append(f"The stack never stops {instance}, so stop it yourself if it runs etcd.")
         conditions.append(f"you have stopped {instance}")
+
     running = {**unstopped, **(foreign or {})}
     cause = ". ".join(causes)
     outlook = " ".join(outlooks)
+
     if len(running) < compute_quorum_size(old_size):
         return f"{cause}. These are too few for the quorum of the old cluster, so they can accept no write. {outlook}"
     if all(instance in abandoned or member in abandoned for instance, member in running.items()):

@@ -144,16 +144,19 @@ def plan_pause(clusters: Iterable[PatroniCluster], restored: Iterable[PatroniClu
     restored_system_ids = {cluster.prefix: cluster.system_id for cluster in restored}
     deletions = set[bytes]()
     puts = dict[bytes, bytes]()
+
     for cluster in clusters:
         names = list(_ELECTION_KEY_NAMES)
         if restored_system_ids.get(cluster.prefix) != cluster.system_id:
             names += _TIMELINE_KEY_NAMES
             puts[convert_to_bytes(f"{cluster.prefix}initialize")] = cluster.system_id.encode()
         deletions.update(convert_to_bytes(cluster.prefix + name) for name in names)
+
         config = {**(_parse_config(cluster.config) or {}), "pause": True}
         config_key = convert_to_bytes(f"{cluster.prefix}config")
         puts[config_key] = json.dumps(config, separators=(",", ":")).encode()
         puts[PAUSE_RECORD_PREFIX + config_key] = b""
+
     return PausePlan(frozenset(deletions), puts)
 
 

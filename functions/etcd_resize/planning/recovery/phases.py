@@ -230,6 +230,7 @@ def decide_next_step(
     """Return the next step of a repair or restore."""
     phase = state.recovery.phase
     survivors = observation.survivors
+
     if not progress.has_begun:
         return _decide_first_step(state, observation, request, progress)
     if phase == STOPPING:
@@ -311,12 +312,14 @@ def should_continue_bootstrap(state: State, observation: Observation, request: R
         return False
     if not first or first.name in request.give_up:
         return False
+
     others = (managed for managed in survivors.responding_members if managed != first)
     is_old_cluster_answering = observation.view and not is_current_cluster(state, observation.view)
     if is_old_cluster_answering or not all(
         survivors.get_instance_status(managed).stopped for managed in others
     ):
         return False
+
     status = survivors.get_instance_status(first)
     if is_continuation(state, request):
         return not (status.stopped or survivors.is_instance_stopped(first))

@@ -210,6 +210,7 @@ def _build_stop_steps(
         must_wait = is_leader and len(running) > 1
         if managed not in stopping and not must_wait:
             yield StopEtcd(managed.desired, is_serving=bool(member and member.health.serving))
+
     if stopping:
         statuses = map(survivors.get_instance_status, stopping)
         yield build_stop_wait(_format_member_names(stopping), statuses)

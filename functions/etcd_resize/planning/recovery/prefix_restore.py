@@ -207,6 +207,7 @@ def find_write_obstacle(
         return Refused(
             f"etcd has raised the alarm {', '.join(map(str, alarms))}, and refuses writes", NO_SPACE_REMEDY
         )
+
     growth = sum(batch.growth for batch in batches)
     for member in (member for member in view.members if member.health.reachable):
         quota = next((quotas[host] for host in member.hosts if host in quotas), default_quota)
@@ -219,4 +220,5 @@ def find_write_obstacle(
                 f" {USABLE_QUOTA_FRACTION:.0%} of its quota of {quota / _MIB:,.1f} MiB",
                 NO_SPACE_REMEDY,
             )
+
     return None

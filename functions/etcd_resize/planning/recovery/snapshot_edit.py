@@ -55,6 +55,7 @@ def read_and_plan_snapshot_edit(
     the summary says that its list of Patroni clusters is incomplete.
     """
     lease_ttls = snapshot_file.read_lease_ttls(read)
+
     may_read_keys = policy != LEASES_KEEP or size <= LARGE_SNAPSHOT_BYTES
     needs_keys = may_read_keys and bool(
         summarize or handling.live_clusters or select_leases_to_revoke(lease_ttls, policy)
@@ -62,8 +63,10 @@ def read_and_plan_snapshot_edit(
     is_searched = needs_keys or not _may_have_patroni_cluster(read, size)
     if may_read_keys and not is_searched:
         needs_keys = is_searched = True
+
     changes = snapshot_file.iter_key_changes(read) if needs_keys else ()
     edit = plan_snapshot_edit(lease_ttls, changes, policy, handling)
+
     users = snapshot_file.read_password_users(read)
     all_users = snapshot_file.read_user_names(read)
     summary = replace(
@@ -95,14 +98,17 @@ def plan_snapshot_edit(
     index = _index_keys(lease_ttls, changes)
     restored_clusters = patroni.find_patroni_clusters(index.patroni_values)
     clusters = patroni.merge_clusters(restored_clusters, handling.live_clusters or ())
+
     revoked = select_leases_to_revoke(lease_ttls, policy)
     paused = list[PatroniCluster]()
     if policy != LEASES_KEEP:
         revoked |= patroni.select_patroni_leases(clusters, index.lease_by_key)
         paused = [cluster for cluster in clusters if handling.pause and patroni.can_pause(cluster)]
+
     pause = patroni.plan_pause(paused, restored_clusters)
     deletions = {key for key, lease in index.lease_by_key.items() if lease in revoked}
     deletions |= index.patroni_values.keys() & {*pause.deletions, *pause.puts}
+
     summary = LeaseSummary(
         revoked=len(revoked),
         kept=len(lease_ttls) - len(revoked),
@@ -132,11 +138,13 @@ def _index_keys(
     index = _KeyIndex()
     report_time = b""
     health_key = HEALTH_KEY.encode()
+
     for key, value, lease in changes:
         if lease in lease_ttls:
             index.lease_by_key[key] = lease
         else:
             index.lease_by_key.pop(key, None)
+
         if key.endswith(patroni.KEY_SUFFIXES):
             if value is None:
                 index.patroni_values.pop(key, None)
@@ -147,6 +155,7 @@ def _index_keys(
                 index.patroni_values[key] = value if is_relevant or not value else _OMITTED_VALUE
         elif key == health_key:
             report_time = value or b""
+
     if report_time.isdigit() and len(report_time) <= len("9999999999"):
         index.last_report_time = float(report_time)
     return index

@@ -71,6 +71,7 @@ def backfill_recovery_record(
     """
     if last_recovery.started_at or not last_recovery.number:
         return last_recovery
+
     names = filter(None, map(snapshot_names.parse_name, uris))
     later_snapshot_times = [
         name.time.timestamp() - 1 for name in names if name.revision >= last_recovery.revision

@@ -65,6 +65,7 @@ def choose_staging_member(
         return None
     if max(snapshot.size, *(member.health.db_size for member in view.members)) > MAX_STAGED_BYTES:
         return None
+
     remaining = [managed for managed in survivors.members if managed.desired not in progress.failed_members]
     followers = [
         managed for managed in remaining if view.find_member_by_url(managed.identity.peer_url) != view.leader
@@ -108,9 +109,11 @@ def record_staging_result(
     """
     if result.state == STAGING_READY:
         return replace(progress, member=member, revision=revision, is_finished=True)
+
     progress = replace(progress, failed_members=(*progress.failed_members, member))
     if result.state != STAGING_FAILED or indicates_host_problem(result.problem):
         return replace(progress, is_finished=True)
+
     if indicates_damaged_data(result.problem):
         raise Refused(
             f"{member.name} has found the snapshot damaged: {result.problem}",

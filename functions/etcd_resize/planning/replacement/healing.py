@@ -110,6 +110,7 @@ def compute_current_outages(
     """
     if _plan_wait_if_health_uncertain(view):
         return previous
+
     known_outages = (
         {outage.instance: outage for outage in previous.members}
         if now - previous.observed_at < MAX_OBSERVATION_GAP_SECONDS
@@ -120,6 +121,7 @@ def compute_current_outages(
         for desired in members
         if (member := view.find_member_by_url(desired.identity.peer_url)) and not member.health.serving
     ]
+
     return (
         Outages(tuple(known_outages.get(instance, Outage(instance, now)) for instance in down), now)
         if down
@@ -135,11 +137,13 @@ def record_starting_members(outages: Outages, assessment: Assessment, now: float
     addresses = {managed.instance: managed.address for managed in assessment.report.managed}
     answering = {member.address for member in assessment.members if member.figures.has_agent_answered}
     known = [outage for outage in outages.members if addresses.get(outage.instance) in answering]
+
     restarts = {
         addresses[outage.instance]: now - outage.restarted_at for outage in known if outage.restarted_at
     }
     pending = find_pending_start(assessment, restarts)
     starting = {member.address for member in pending.members} if pending else set()
+
     members = (
         replace(outage, seen_starting_at=now if addresses[outage.instance] in starting else 0.0)
         if outage in known
@@ -157,6 +161,7 @@ def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
     """
     goal = "heal the cluster"
     uncertainty = _plan_wait_if_health_uncertain(healing.view)
+
     members = [
         managed
         for managed in healing.managed_members
@@ -166,12 +171,14 @@ def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
     affected = down or [
         member for member in members if healing.instances[member.instance].scheduled_stop_date
     ]
+
     if not (affected or uncertainty):
         return Plan(goal)
     if healing.stack.status.is_changing:
         return Plan(goal, (Wait("busy", f"the stack is being changed ({healing.stack.status})"),))
     if uncertainty:
         return Plan(goal, (uncertainty,))
+
     # A diverged member that was stopped by hand would serve its clients again.
     diverged = {divergence.instance for divergence in healing.divergences}
     silent = [
@@ -271,6 +278,7 @@ def _plan_wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) 
         labels = format_member_labels(other_unhealthy)
         reason = f"{labels} must be healthy before {name} is replaced: start it, or replace both yourself"
         return Wait("others", reason)
+
     blocked = (
         plan_refusal_if_alarm(view)
         or plan_refusal_if_downgrade_enabled(view)

@@ -133,6 +133,7 @@ def plan_refresh(state: RefreshState, days: int, hour: str) -> Plan:
     with_old_image = [
         managed.name for managed in state.managed_members if _has_outdated_image(state, managed, days)
     ]
+
     # Allow one hour of slack, because the last refresh may have started late in its window.
     is_recent = state.now - state.last_refresh.started_at < days * _DAY_SECONDS - _HOUR_SECONDS
     if with_old_image and (not is_recent or _has_refresh_left_outdated_members(state)):
@@ -143,6 +144,7 @@ def plan_refresh(state: RefreshState, days: int, hour: str) -> Plan:
         reason = f"etcd {state.release} is newer than that of {', '.join(with_old_etcd)}"
     else:
         return Plan(goal)
+
     wait_step = (
         plan_wait_if_members_diverged(state.divergences)
         or _plan_wait_if_operator_needed(state)
@@ -199,6 +201,7 @@ def _plan_wait_if_operator_needed(state: RefreshState) -> Wait | None:
         reason := find_self_update_problem(state.stack, REFRESH_PARAMETER)
     ):
         return Wait("stack", str(reason))
+
     last = state.last_refresh
     is_new_release = state.release not in {"", last.release} and not _has_refresh_left_outdated_members(state)
     if state.newest_image in last.failed_images or (state.newest_image == last.image and not is_new_release):
@@ -208,6 +211,7 @@ def _plan_wait_if_operator_needed(state: RefreshState) -> Wait | None:
             " replace them yourself, stay on the old image (docs/guides/replacing.md), or wait for a newer one",
             command=REPLACE_ALL_COMMAND,
         )
+
     return _plan_wait_if_minor_upgrade(state)
 
 
@@ -246,6 +250,7 @@ def _plan_wait_if_refresh_unsafe(state: RefreshState) -> Wait | None:
         return wait_step
     if state.healing:
         return Wait("healing", f"a failed member must be healed before {ALL_MEMBERS_TEXT} are replaced")
+
     unhealthy_labels = format_member_labels(
         member for member in state.view.voters if not member.health.serving
     )
@@ -256,6 +261,7 @@ def _plan_wait_if_refresh_unsafe(state: RefreshState) -> Wait | None:
     ]
     if missing := ", ".join(filter(None, (unhealthy_labels, *absent))):
         return Wait("unhealthy", f"{missing} must be healthy before {ALL_MEMBERS_TEXT} are replaced")
+
     if (
         blocked := plan_refusal_if_alarm(state.view)
         or plan_refusal_if_downgrade_enabled(state.view)

@@ -41,6 +41,7 @@ def find_self_update_problem(
     next_value = next((candidate for candidate in allowed_values if candidate > value), allowed_values[-2])
     update_command = f"etcd-resize deploy {parameter_name}={next_value}"
     consequence = "so no member is replaced automatically"
+
     if stack.parent:
         return Problem(
             "stack", f"the stack is nested in another one, {consequence}", f"set {parameter_name}=0"
