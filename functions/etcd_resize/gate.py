@@ -101,7 +101,8 @@ class Gate:
 
         ``is_confirmed`` says that the user has accepted an outage.
         """
-        if (verdict := disruption.judge()).is_unsafe and not is_confirmed:
+        verdict = disruption.judge()
+        if verdict.is_unsafe and not is_confirmed:
             raise Retryable(verdict.reason, verdict.remedy)
         if not (disruption.needs_lock and self._is_lock_accessible):
             return
@@ -128,7 +129,8 @@ class Gate:
             lock = RestartLock(now + LEASE_SECONDS, self._token, self.holder, self.is_stack_event)
             self._has_lock = self.store.write_restart_lock(self.prefix, lock)
         # The previous holder can begin no further step, but its latest one may not be visible yet.
-        if is_foreign and (remaining := previous.step_started_at + STEP_VISIBLE_SECONDS - now) > 0:
+        remaining = previous.step_started_at + STEP_VISIBLE_SECONDS - now
+        if is_foreign and remaining > 0:
             self.clock.sleep(min(remaining, STEP_VISIBLE_SECONDS))
 
     def _check_members_not_in_other_step(self, disruption: Disruption) -> None:

@@ -14,8 +14,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from etcd_resize.aws.apis import Stacks
 from etcd_resize.errors import Refused
 
-OWNER_CLOUDFORMATION, OWNER_FUNCTION = "CloudFormation", "function"
-"""The possible owners of a member's DNS records. The owner is the component that writes the records."""
+OWNER_CLOUDFORMATION = "CloudFormation"
+"""The owner of a member's DNS records if CloudFormation writes them."""
+OWNER_FUNCTION = "function"
+"""The owner of a member's DNS records if the function writes them."""
 LEGACY_RECORD_GROUPS = {"blue": "Names", "green": "GreenNames"}
 """For each marker, the logical ID of the record set group of a member that release 0.4 or earlier has created."""
 MEMBER_LOGICAL_ID_PATTERN = re.compile(r"Member([1-7])")

@@ -47,9 +47,11 @@ from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
 
 POLL_INTERVAL_SECONDS = 0.1
 """The pause between two observations."""
-BACKOFF_FRACTION, QUICK_BACKOFF_FRACTION = 0.1, 0.03
+BACKOFF_FRACTION = 0.1
 """In a wait, the pause grows to this fraction of the time waited so far, because each poll takes processor time from
-instances that are booting or receiving a large database. The smaller fraction is for a wait that is usually short."""
+instances that are booting or receiving a large database."""
+QUICK_BACKOFF_FRACTION = 0.03
+"""The fraction for a wait that is usually short."""
 MAX_BACKOFF_SECONDS = 1.0
 WAIT_LOG_INTERVAL_SECONDS = 10.0
 """How often a wait is logged, so that a user who watches the log sees that the function is alive."""

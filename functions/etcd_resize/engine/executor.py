@@ -203,7 +203,8 @@ class StepExecutor:
         except OutOfTime as reason:
             if not self._is_last_attempt:
                 raise Unfinished(str(reason)) from reason
-            if not (time_limit_remedy and (loop.progress.joined or loop.progress.left)):
+            has_progressed = loop.progress.joined or loop.progress.left
+            if not (time_limit_remedy and has_progressed):
                 raise
             raise OutOfTime(
                 f"the change needs more than the 45 minutes that Lambda allows: {reason.problem.text}",

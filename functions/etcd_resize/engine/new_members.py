@@ -41,7 +41,8 @@ def check_settings_of_update(
     """
     cluster = describe_running_cluster(state, view)
     size = int(dict(record.properties)["ClusterSize"])
-    if not state.restarts_on_new_instances and (previous or not state.members):
+    can_compare = previous or not state.members
+    if can_compare and not state.restarts_on_new_instances:
         _check_no_new_join_obstacle(record, previous, cluster)
     replaces_members = record.markers.current[:size] != record.previous_markers.current[:size]
     return format_join_warnings(

@@ -95,7 +95,9 @@ class LearnerDiagnosis:
             for identity in identities
         ]
         for member in members:
-            if member.is_learner and (cause := explain_learner(member, members)):
+            if not member.is_learner:
+                continue
+            if cause := explain_learner(member, members):
                 logger.info("%s%s has not caught up: %s", DIAGNOSIS_LOG_PREFIX, member.name, cause)
                 return cause
         return None

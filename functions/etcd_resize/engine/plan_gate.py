@@ -73,13 +73,15 @@ class PlanGate:
         self._reviewed = None
         while True:
             plan = make_plan(view)
-            if not (disruption := find_disruption(next(iter(plan.steps), None), view)):
+            disruption = find_disruption(next(iter(plan.steps), None), view)
+            if not disruption:
                 return plan
             try:
                 self._check_event_is_newest()
                 is_view_outdated = self._gate.reserve(disruption)
                 needs_links = disruption.needs_links
-                if not (is_view_outdated or (needs_links and view.links is None)):
+                lacks_links = needs_links and view.links is None
+                if not (is_view_outdated or lacks_links):
                     break
                 current = self._examine_links(view) if needs_links else self.gateway.view()
             except LockHeld as error:

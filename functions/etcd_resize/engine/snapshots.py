@@ -34,12 +34,14 @@ def take_snapshot(
     clock = stack.services.clock
     deadline = min(clock.monotonic() + SNAPSHOT_TIMEOUT_SECONDS, gateway.long_call_deadline)
     name_prefix = snapshot_names.format_name_prefix(clock.time(), last=last)
-    if last and (source.is_learner or not source.health.serving):
+    may_be_behind = source.is_learner or not source.health.serving
+    if last and may_be_behind:
         name_prefix = snapshot_names.format_partial_name_prefix(clock.time())
     try:
         uri = gateway.copy(stack.cluster, name_prefix, source, comparable=comparable)
     except Unanswered:
-        if not (found_uri := _wait_for_snapshot(stack.services, stack.cluster, name_prefix, deadline)):
+        found_uri = _wait_for_snapshot(stack.services, stack.cluster, name_prefix, deadline)
+        if not found_uri:
             raise
         uri = found_uri
     logger.info("snapshot from %s: %s", source.label, uri)

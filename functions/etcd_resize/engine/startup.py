@@ -77,7 +77,8 @@ def estimate_first_member_bytes(stack: ManagedStack, state: State) -> int:
 
 
 def _explain_first_start(stack: ManagedStack, state: State) -> Wait | None:
-    if not (first := state.first_member):
+    first = state.first_member
+    if not first:
         return None
     status = stack.services.proxy.get_instance_statuses([first.identity])[first.identity]
     return startup.plan_wait_for_first_member(first.name, status, estimate_first_member_bytes(stack, state))

@@ -48,7 +48,8 @@ def protect_stranded_members(executor: StepExecutor, reason: str = "") -> None:
     if not stranded:
         return
     executor.wait_for_interrupted_change()  # The failed update may still add a member, or lift a protection.
-    if (view := stack.try_to_read_view()) and view.has_quorum:
+    view = stack.try_to_read_view()
+    if view and view.has_quorum:
         stranded = [managed for managed in stranded if view.find_member_by_url(managed.identity.peer_url)]
     errors: dict[str, Refused | Retryable] = {}
     for managed in stranded:

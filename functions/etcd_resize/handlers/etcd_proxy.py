@@ -328,7 +328,8 @@ class _Invocation:
             call = f"{event.operation}({', '.join(event.arguments)})"
             raise Refused(f"the function inside the VPC does not know {call}", "run etcd-resize deploy first")
         if event.access:
-            self.access, self.etcd = event.access, self.proxy.get_etcd_client(event.access)
+            self.access = event.access
+            self.etcd = self.proxy.get_etcd_client(event.access)
             self.etcd.own_addresses = event.own_addresses
             self.etcd.exclude_removed_members_from_probes(event.removed_members or {})
         else:

@@ -63,8 +63,10 @@ RELEASE_LOOKUP_TIMEOUT_SECONDS = 3.0
 GRACE_SECONDS = 12.0
 """How long the topics that only inform may take once the members are tested. The lookups for automatic actions then
 get the same time."""
-OBSERVATION_TIMEOUT_SECONDS, AUTOMATION_TIMEOUT_SECONDS = 36.0, 42.0
-"""When all waits for the observations and for those lookups end at the latest. The function times out at 50 seconds."""
+OBSERVATION_TIMEOUT_SECONDS = 36.0
+"""When all waits for the observations end at the latest."""
+AUTOMATION_TIMEOUT_SECONDS = 42.0
+"""When all waits for the lookups for automatic actions end at the latest. The function times out at 50 seconds."""
 
 
 def create_services() -> Services:

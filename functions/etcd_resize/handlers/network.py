@@ -70,9 +70,11 @@ PAUSE_SECONDS = 1.0
 """The pause after each step and between retries, because EC2 may show a change only after a delay."""
 SUBNET_DEFAULT = "subnet"
 """The value of PublicAddresses with which members get a public address if their subnet assigns one."""
-LEGACY_ID_PREFIX, NEW_STACK_ID = "network/earlier/", "network/new"
-"""The physical IDs of ``Custom::EtcdNetworkDefaults``. A stack gets the legacy prefix if it had members before it
-had this resource. The replacement markers of those members follow the prefix."""
+LEGACY_ID_PREFIX = "network/earlier/"
+"""The start of the physical ID of ``Custom::EtcdNetworkDefaults`` in a stack that had members before it had this
+resource. The replacement markers of those members follow the prefix."""
+NEW_STACK_ID = "network/new"
+"""The physical ID of ``Custom::EtcdNetworkDefaults`` in any other stack."""
 CHECK_MEMORY_SEPARATOR = "/check-memory-"
 """If a release after 0.6 created the stack, ``NEW_STACK_ID`` is followed by this separator and by the default of
 SnapshotCheckMemory."""
@@ -124,7 +126,8 @@ def handler(event: object, context: Any) -> None:
     try:
         result = HANDLERS[request["ResourceType"]](request)
     except EtcdResizeError as reason:
-        problem, may_fail = str(reason), may_fail or isinstance(reason, _ZoneDeletionBlocked)
+        problem = str(reason)
+        may_fail = may_fail or isinstance(reason, _ZoneDeletionBlocked)
         logger.warning("%s", reason)
     except Exception as bug:
         problem = f"the function has a bug ({describe_bug(bug)}): {REPORT_BUG_REMEDY}"

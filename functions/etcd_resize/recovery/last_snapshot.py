@@ -164,7 +164,9 @@ class LastSnapshot:
         may_have_one = (
             confirmed.has_early_snapshot if confirmed else not self._request.requires_final_snapshot
         )
-        if self._request.dry_run or not (may_have_one or observation.survivors.legacy_member_names):
+        if self._request.dry_run:
+            return False
+        if not (may_have_one or observation.survivors.legacy_member_names):
             return False
 
         services = self._stack.services

@@ -59,12 +59,14 @@ def check_confirmation_holds(stack: ManagedStack, request: RecoveryRequest, obse
     stops_working_cluster = (
         bool(request.snapshot) and observation.has_quorum and not state.recovery.unfinished
     )
-    if is_continuation or not (confirmed or stops_working_cluster):
+    needs_check = confirmed or stops_working_cluster
+    if is_continuation or not needs_check:
         return
 
     current = observe_terms(stack, request, state, observation)
     has_new_settings = stack.services.state_store.read_settings(stack.prefix) != stack.stored_settings
-    if has_new_settings or (stops_working_cluster and current.is_stack_changing):
+    would_interrupt_change = stops_working_cluster and current.is_stack_changing
+    if has_new_settings or would_interrupt_change:
         raise Refused("a change of the stack has begun", "run this again when it has finished")
     if confirmed:
         check_terms_hold(confirmed, current)

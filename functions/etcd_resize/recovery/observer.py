@@ -80,15 +80,16 @@ class RecoveryObserver:
             if is_restore
             else find_running_members(observation.view, observation.survivors)
         )
-        if (is_restore or not has_quorum) and (
-            obstacle := find_too_old_to_stop_error(running_members, has_quorum=has_quorum)
-        ):
-            raise obstacle
+        if is_restore or not has_quorum:
+            obstacle = find_too_old_to_stop_error(running_members, has_quorum=has_quorum)
+            if obstacle:
+                raise obstacle
         if is_restore and has_quorum:
             self._stack.connect_to_endpoints(state.endpoints).authorize()
         if state.recovery.phase == BOOTSTRAPPING:
             return replace(observation, first_member_bytes=estimate_first_member_bytes(self._stack, state))
-        if not state.cluster_id or (has_quorum and not is_restore):
+        is_repair_with_quorum = has_quorum and not is_restore
+        if not state.cluster_id or is_repair_with_quorum:
             return observation
 
         if not state.recovery.unfinished:
@@ -122,7 +123,10 @@ class RecoveryObserver:
         survivors = self._read_instance_statuses_once(state.members)
         self._silent_instances.difference_update(managed.instance for managed in survivors.responding_members)
 
-        while awaited := self._list_awaited_members(survivors):
+        while True:
+            awaited = self._list_awaited_members(survivors)
+            if not awaited:
+                break
             if clock.monotonic() >= deadline:
                 self._silent_instances.update(managed.instance for managed in awaited)
                 break
@@ -186,10 +190,10 @@ class RecoveryObserver:
         # The instances that a recovery has abandoned may have formed their old cluster again.
         if view and not (is_current_cluster(state, view) or _is_resumable_cluster(state, view)):
             view = None
-        if view is None and (
-            other_endpoints := [*state.external_endpoints, *self._get_client_urls_from_snapshot(state)]
-        ):
-            view = self.try_read_cluster_view(other_endpoints)
+        if view is None:
+            other_endpoints = [*state.external_endpoints, *self._get_client_urls_from_snapshot(state)]
+            if other_endpoints:
+                view = self.try_read_cluster_view(other_endpoints)
             # Another cluster now has these addresses.
             if view and view.cluster_id != state.cluster_id:
                 view = None

@@ -61,13 +61,17 @@ from etcd_resize.planning.recovery.patroni import is_patroni_marker_key
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
 from etcd_resize.recovery.snapshot_index import SnapshotIndex, download_and_index_snapshot
 
-COMPARE_KEYS, COMPARE_BYTES = 4000, 32 * 1024**2
-"""The limits for the snapshot's keys in one step of the comparison. etcd counts the whole range for each read, so the
-range must be short."""
+COMPARE_KEYS = 4000
+"""The most keys of the snapshot in one step of the comparison. etcd counts the whole range for each read, so the range
+must be short."""
+COMPARE_BYTES = 32 * 1024**2
+"""The size limit for the snapshot's keys in one step of the comparison."""
 COMPARE_RESERVE_SECONDS = 120.0
 """The part of an invocation in which no further step of the comparison begins."""
-BATCH_KEYS, BATCH_BYTES = 2000, 2 * 1024**2
-"""The limits of a batch, which the proxy function applies in one invocation."""
+BATCH_KEYS = 2000
+"""The most keys in a batch, which the proxy function applies in one invocation."""
+BATCH_BYTES = 2 * 1024**2
+"""The size limit of a batch."""
 WRITE_SECONDS = 5.0
 """How long an invocation begins further batches. It is short, so that the writes stop soon after an interrupt."""
 RETRY_INTERVAL_SECONDS = 1.0
@@ -241,7 +245,8 @@ class PrefixRestore:
             self._request.overwrite and plan.get_tally("different").count and not progress.backup_uri
         )
         deadline = min(self._deadline, self._clock.monotonic() + WRITE_SECONDS)
-        while remaining := plan.batches[progress.finished_batches :]:
+        while progress.finished_batches < len(plan.batches):
+            remaining = plan.batches[progress.finished_batches :]
             view = self._read_view_of_planned_cluster(plan)
             if obstacle := self._find_write_obstacle(view, remaining):
                 raise obstacle

@@ -60,7 +60,8 @@ class DataPreparation:
         """The summary of the leases in ``requested_snapshot``."""
         if request.snapshot and is_continuation(state, request) and state.recovery.snapshot:
             # A new search of the live data would disturb the member that is already starting from this file.
-            self.requested_snapshot, self.lease_summary = state.recovery.snapshot, request.confirmed_summary
+            self.requested_snapshot = state.recovery.snapshot
+            self.lease_summary = request.confirmed_summary
         elif request.snapshot and request.is_second_look:
             self.requested_snapshot = self.retry(
                 lambda: self._services.restore_folder.describe_snapshot(request.snapshot)
@@ -136,7 +137,8 @@ class DataPreparation:
 
         The user relies on the pause of those clusters, and would not resume any other.
         """
-        if (confirmed := self._request.confirmed_summary) is None:
+        confirmed = self._request.confirmed_summary
+        if confirmed is None:
             return
         paused = summary.paused_prefixes if summary else ()
         if changed := sorted(set(paused) ^ set(confirmed.paused_prefixes)):

@@ -232,7 +232,8 @@ class _RecoveryProcedure:
             logger.info(
                 "%s%s", PLAN_LOG_PREFIX, Plan(f"recover (phase {state.recovery.phase or IDLE})", (step,))
             )
-            if (reply := handlers[type(step)](step)) is not None:
+            reply = handlers[type(step)](step)
+            if reply is not None:
                 return reply
 
     # --- Steps before the point of no return ---
@@ -315,7 +316,8 @@ class _RecoveryProcedure:
                 survivors, frozenset(commanded_instances), left_running, view
             ),
         )
-        self._observation, self._stopped_at = Observation(None, survivors), self._clock.monotonic()
+        self._observation = Observation(None, survivors)
+        self._stopped_at = self._clock.monotonic()
         self._write_state_with_heartbeat(phases.enter_stopped(self._stack.state))
 
     def _take_final_snapshot(self, _: phases.TakeFinalSnapshot) -> None:
@@ -480,7 +482,8 @@ class _RecoveryProcedure:
         self._progress = replace(self._progress, failed_members=(*self._progress.failed_members, member))
         is_last_candidate = not phases.find_bootstrap_candidates(survivors, self._progress)
         self._judge_source_after_failed_start(data, status, reason, is_last_candidate=is_last_candidate)
-        if is_last_candidate or (self._failed_source and self._failed_source.is_damaged):
+        is_source_damaged = self._failed_source and self._failed_source.is_damaged
+        if is_last_candidate or is_source_damaged:
             raise UnusableSource.from_problem(reason.problem) from reason
         logger.warning("%s, so another member bootstraps the cluster", reason)
         # A member that may have started the cluster may also have taken writes, which no verdict covers.
@@ -491,7 +494,8 @@ class _RecoveryProcedure:
         self, data: PreparedData, status: InstanceStatus, reason: Refused, *, is_last_candidate: bool
     ) -> None:
         """Remember the source of a repair if it may be at fault, or raise Refused if the user must decide that."""
-        if not (source := data.source):
+        source = data.source
+        if not source:
             return
         # An instance that is still stopped has failed in etcdutl. The error of its etcd is then an earlier one.
         output = status.last_message if status.stopped else status.fatal_error or status.last_message
@@ -499,9 +503,8 @@ class _RecoveryProcedure:
         failed_members = self._progress.failed_members
         may_be_failed_download = data.snapshot and status.stopped and not may_indicate_damaged_data(output)
         # If the instances or S3 are at fault, other data would fail in the same way.
-        if is_last_candidate and (
-            indicates_host_problem(output) or (source.member and may_be_failed_download)
-        ):
+        may_be_infrastructure = indicates_host_problem(output) or (source.member and may_be_failed_download)
+        if is_last_candidate and may_be_infrastructure:
             remedy = f"correct this on an instance, and run {REPAIR_COMMAND} again"
             if not indicates_host_problem(output):
                 remedy = (
@@ -512,7 +515,8 @@ class _RecoveryProcedure:
                 "To discard the data on these instances, and continue from a snapshot on new ones",
             )
             raise DataAtRisk(reason.problem.text, remedy, offer) from reason
-        if is_damaged or (source.member and not may_be_failed_download):
+        is_member_data_suspect = source.member and not may_be_failed_download
+        if is_damaged or is_member_data_suspect:
             self._failed_source = replace(source, problem=reason.problem.text, is_damaged=is_damaged)
         elif is_last_candidate and may_indicate_damaged_data(output):
             remedy = (
@@ -624,7 +628,8 @@ class _RecoveryProcedure:
         lock = self._stack.acquire_lock(request)
         self._executor = StepExecutor(self._stack, request, self._deadline)
         self._executor.wait_for_interrupted_change()
-        if (completed_state := backfill_recovery_phase(lock.state)) != lock.state:
+        completed_state = backfill_recovery_phase(lock.state)
+        if completed_state != lock.state:
             lock.write_state(completed_state)
 
     def _backfill_record(self, recovery: RecoveryRecord) -> RecoveryRecord:

@@ -245,7 +245,10 @@ class RepairSources:
 
     def _mention_copy(self, source: RecoverySource) -> RecoverySource:
         """Add to the remedy of a snapshot that ``SnapshotCopyBucket`` may have the same data."""
-        if not parse_snapshot_time(source.uri) or not (bucket := self._stack.settings.copy_bucket):
+        if not parse_snapshot_time(source.uri):
+            return source
+        bucket = self._stack.settings.copy_bucket
+        if not bucket:
             return source
         copy = f"s3://{bucket}/{build_snapshot_copy_key(self._stack.stored_settings.stack_id, source.uri)}"
         advice = f"If it has a copy, etcd-resize restore {format_command(copy)} brings back the same data"

@@ -259,7 +259,8 @@ class DnsPublisher:
         self, addresses: frozenset[str], *, timeout: float, rewrite: bool = False, is_guess: bool = False
     ) -> None:
         """Change the records of the stored names, and store whether that has failed."""
-        if not (members := self._stack.state.dns_names):
+        members = self._stack.state.dns_names
+        if not members:
             return
         self._change_records(members, addresses, timeout=timeout, rewrite=rewrite, is_guess=is_guess)
         store = self._stack.services.state_store
@@ -282,7 +283,10 @@ class DnsPublisher:
     ) -> None:
         """Change the records, and retry for ``timeout`` seconds. A failure is remembered and is not raised."""
         deadline = self._clock.monotonic() + timeout
-        while error := self._try_to_change_records(members, addresses, rewrite=rewrite, is_guess=is_guess):
+        while True:
+            error = self._try_to_change_records(members, addresses, rewrite=rewrite, is_guess=is_guess)
+            if not error:
+                break
             logger.warning("%s", error)
             if self._clock.monotonic() >= deadline or get_error_code(error) == ZONE_NOT_FOUND_CODE:
                 break
@@ -343,9 +347,8 @@ class DnsPublisher:
         now = self._clock.monotonic()
         if withdrawal.in_sync_at is None:
             waited = now - withdrawal.submitted_at
-            if waited < dns.PROPAGATION_SECONDS or (
-                self._must_withdraw and waited < dns.PROPAGATION_TIMEOUT_SECONDS
-            ):
+            awaits_confirmation = self._must_withdraw and waited < dns.PROPAGATION_TIMEOUT_SECONDS
+            if waited < dns.PROPAGATION_SECONDS or awaits_confirmation:
                 return Wait(
                     "propagation", PROPAGATION_REASON, poll_quickly=True, restarts_stabilization=False
                 )
@@ -420,9 +423,8 @@ class DnsPublisher:
             return [domain]
         # An earlier attempt of this event may have written the records only moments ago.
         is_first_update_attempt = self._request.action == "Update" and state.lock.attempt == 1
-        if is_first_update_attempt and (
-            old_names := [name for name in names if name in (self._initial_names or ())]
-        ):
+        old_names = [name for name in names if name in (self._initial_names or ())]
+        if is_first_update_attempt and old_names:
             return old_names
         return names if self._wait_until_published(deadline) else []
 

@@ -137,14 +137,20 @@ class MemberDataClient:
             if is_current_cluster(state, view):
                 return patroni.find_patroni_clusters(gateway.read_sibling_keys(patroni.MARKER_KEY_NAMES))
             logger.warning("cannot search the current data for Patroni clusters: another cluster answers")
-        elif may_upload and (member := self._find_member_with_newest_data(state, min_revision)):
-            status = self._get_instance_status(member)
-            upload = self.upload_database(member)
-            # A running etcd may write to its file, which is then unfit for a snapshot.
-            if status.stopped:
-                self._stopped_uploads[member, status.revision] = upload
-            return self.stack.services.restore_folder.find_patroni_clusters(upload.uris)
-        return None
+            return None
+
+        if not may_upload:
+            return None
+        member = self._find_member_with_newest_data(state, min_revision)
+        if not member:
+            return None
+
+        status = self._get_instance_status(member)
+        upload = self.upload_database(member)
+        # A running etcd may write to its file, which is then unfit for a snapshot.
+        if status.stopped:
+            self._stopped_uploads[member, status.revision] = upload
+        return self.stack.services.restore_folder.find_patroni_clusters(upload.uris)
 
     def _find_member_with_newest_data(self, state: State, min_revision: int) -> DesiredMember | None:
         """Return the member of the current cluster that can upload the newest data.

@@ -9,8 +9,10 @@ from etcd_resize.aws import call_with_retries
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Forbidden, Refused, Retryable
 
-PERMISSION_TIMEOUT_SECONDS, PERMISSION_RETRY_INTERVAL_SECONDS = 20.0, 4.0
-"""How long and how often a denied call is retried, because a permission from the same update takes time to apply."""
+PERMISSION_TIMEOUT_SECONDS = 20.0
+"""How long a denied call is retried, because a permission from the same update takes time to apply."""
+PERMISSION_RETRY_INTERVAL_SECONDS = 4.0
+"""The pause before a denied call is retried."""
 _T = TypeVar("_T")
 
 

@@ -74,7 +74,8 @@ def _check_upgrade_keeps_v2_api(
     """
     settings = stack.settings
     selects_other_etcd = changes_settings(record, "EtcdVersion", "EtcdRelease", "EtcdImage")
-    if not v2_api.is_supported_by(view.version) or not (changes_members or selects_other_etcd):
+    may_upgrade = changes_members or selects_other_etcd
+    if not v2_api.is_supported_by(view.version) or not may_upgrade:
         return ""
     new_version = choose_etcd_source(
         with_published_etcd_releases(settings, record.published_releases), view.version

@@ -116,7 +116,8 @@ def _may_be_replaced(stack: ManagedStack, record: StoredSettings, index: int) ->
     # Another subnet also replaces a member, and the settings do not have the subnets.
     try:
         description = _describe_updating_stack(stack, record.stack_id)
-        if not (subnets := description.parameters.get("SubnetIds")):
+        subnets = description.parameters.get("SubnetIds")
+        if not subnets:
             return False
         nested = stack.services.stacks.find_member_stack(record.stack_id, index + 1)
     except EtcdResizeError as reason:
@@ -133,8 +134,8 @@ def _describe_updating_stack(stack: ManagedStack, stack_id: str) -> StackDescrip
     stacks = stack.services.stacks
     clock = stack.services.clock
     deadline = clock.monotonic() + STALE_STATUS_SECONDS
-    while (
-        description := stacks.describe(stack_id)
-    ).status != StackStatus.UPDATE_IN_PROGRESS and clock.monotonic() < deadline:
+    while True:
+        description = stacks.describe(stack_id)
+        if description.status == StackStatus.UPDATE_IN_PROGRESS or clock.monotonic() >= deadline:
+            return description
         clock.sleep(POLL_INTERVAL_SECONDS)
-    return description

@@ -25,8 +25,10 @@ from etcd_resize.planning.network.hosted_zone_move import ZoneMove
 from etcd_resize.resources.settings.permissions import retry_until_permitted
 
 PROBE_LABEL_PREFIX = "etcd-resize-probe-"
-PROBE_LOOKUPS, PROBE_INTERVAL_SECONDS = 3, 2.0
-"""How often the probe record must be missed, because a lookup can get lost, and the pause between two calls."""
+PROBE_LOOKUPS = 3
+"""How often the probe record must be missed, because a lookup can get lost."""
+PROBE_INTERVAL_SECONDS = 2.0
+"""The pause between two calls of the probe."""
 
 logger = logging.getLogger(__name__)
 
