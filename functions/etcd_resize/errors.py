@@ -75,12 +75,14 @@ def shorten_message(text: str, limit: int) -> str:
     line = " ".join(text.split())
     if len(line) <= limit:
         return line
+
     head_length = (limit - 3) * 2 // 3
     spans = [
         (clause.start(), clause.end() + 1)
         for clause in _CLAUSE_PATTERN.finditer(line)
         if _COMMAND_PATTERN.search(clause[0])
     ]
+
     shortened = line[:head_length]
     position = head_length
     for start, end in sorted([*spans, (len(line) - (limit - 3 - head_length), len(line))]):

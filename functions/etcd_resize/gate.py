@@ -106,6 +106,7 @@ class Gate:
             raise Retryable(verdict.reason, verdict.remedy)
         if not (disruption.needs_lock and self._is_lock_accessible):
             return
+
         now = self.clock.time()
         members = tuple(member.id for member in disruption.members)
         try:

@@ -34,6 +34,7 @@ def backfill_recovery_phase(state: State) -> State:
         return replace(
             state, recovery=replace(recovery, phase=JOINING if state.cluster_id else BOOTSTRAPPING)
         )
+
     checkpoint = RecoveryCheckpoint(
         state.cluster_id,
         state.bootstrap_member,

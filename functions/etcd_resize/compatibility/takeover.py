@@ -153,6 +153,7 @@ def _parse_legacy_member(cluster: str, name: str, record: Mapping[str, Any]) -> 
     identity = Identity.parse(f"{cluster}/{name}", tls=is_tls(attributes.get("ClientURL", "")))
     if identity is None:
         return None
+
     instance = str(record.get("instance", ""))
     settings = dict(record.get("settings", ()))
     instance_settings = {

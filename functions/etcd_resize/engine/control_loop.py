@@ -136,15 +136,18 @@ class ControlLoop:
                     observe_error,
                 )
                 continue
+
             current_plan = plan(observed, self.progress)
             self._log_plan_if_changed(current_plan)
             if not current_plan.steps:
                 return observed
+
             step = current_plan.steps[0]
             self._check_deadline_allows(step)
             if isinstance(step, DisruptiveStep):
                 self._apply_disruptive_step(step, current_plan.symptom)
                 continue
+
             try:
                 for step in _get_next_step_batch(current_plan.steps):
                     self._apply_step(step)
@@ -189,9 +192,11 @@ class ControlLoop:
                     Wait("transfer", problem.text, remedy=problem.remedy, restarts_stabilization=False)
                 )
                 return
+
         attempts.last_began_at = self.clock.monotonic()
         if isinstance(step, MoveLeader):
             self.progress = replace(self.progress, transfers=(*self.progress.transfers, step))
+
         try:
             self._apply_step(step)
         except Retryable as error:
@@ -216,6 +221,7 @@ class ControlLoop:
         if isinstance(step, WaitUntilStable):
             self._track_healthy_time_and_sleep()
             return
+
         self.handlers[type(step)](step)
         if not (isinstance(step, JoinCommand) and step.sent_early):
             self._wait_key = None
@@ -244,6 +250,7 @@ class ControlLoop:
         if wait.restarts_stabilization:
             self._healthy_since = None
             self.progress = replace(self.progress, healthy_for=0.0)
+
         key = wait.cause, wait.member_id
         if key != self._wait_key:
             self._wait_key = key
@@ -254,12 +261,14 @@ class ControlLoop:
             waited_for_member=wait.member_id,
             waited=now - self._waiting_since,
         )
+
         wait = self._extend_wait_if_starting(wait, now)
         if now - self._waiting_since >= wait.timeout:
             raise GaveUp(
                 f"{wait.reason} (waited {now - self._waiting_since:.0f} s)",
                 wait.remedy or CHECK_STATUS_REMEDY,
             ) from error
+
         if now - self._wait_logged_at >= WAIT_LOG_INTERVAL_SECONDS:
             self._wait_logged_at = now
             logger.info("%s%s", WAIT_LOG_PREFIX, wait.reason)
@@ -270,6 +279,7 @@ class ControlLoop:
         """Return the wait without its timeout if a member has just been seen starting, and otherwise unchanged."""
         if not (wait.extends_for_starts and self.explain_start):
             return wait
+
         if (
             now - self._waiting_since >= min(wait.timeout, START_CHECK_INTERVAL_SECONDS)
             and now - self._start_checked_at >= START_CHECK_INTERVAL_SECONDS
@@ -277,6 +287,7 @@ class ControlLoop:
             self._start_checked_at = now
             if start := self.explain_start():
                 self._last_start = start, self.clock.monotonic()
+
         if self._last_start:
             start, seen_at = self._last_start
             if now - seen_at < min(start.timeout, START_GRACE_SECONDS):

@@ -159,6 +159,7 @@ class StepExecutor:
             ),
             **(extra_handlers or {}),
         }
+
         if gateway:
             handlers |= {
                 JoinCommand: self._record_member_and_send_join_command,
@@ -175,6 +176,7 @@ class StepExecutor:
                     step, self._choose_instance_to_drain(step.member)
                 ),
             }
+
         locked_handlers = {
             step_type: self._guard_with_lock_and_record_change(handler)
             for step_type, handler in handlers.items()
@@ -270,10 +272,12 @@ class StepExecutor:
                 f"{state.bootstrap_member} may have started this cluster already, and have its data",
                 "start that instance again",
             )
+
         existing = next((managed for managed in state.members if managed.desired == desired), None)
         record = self.stack.services.state_store.read_member_record(desired.identity)
         managed = existing or ManagedMember(desired, settings=record.settings if record else ())
         managed, pem = self._issue_member_certificate_with_crl(managed)
+
         restore = token = ""
         if step.state == "new":
             restore, token = self._build_restore_source_and_cluster_token(state.recovery)
@@ -282,6 +286,7 @@ class StepExecutor:
         if status := self.statuses.get(desired.identity):
             # The message predates this command.
             self.statuses[desired.identity] = replace(status, last_message="")
+
         command = build_join_command(step.initial_cluster, step.state, pem, restore, token)
         self.stack.send_agent_command_unless_overtaken(desired.identity, command)
 
@@ -318,6 +323,7 @@ class StepExecutor:
             bump = f" {recovery.revision_bump}"
         else:
             snapshot = self.stack.stored_settings.restore_snapshot
+
         if snapshot:
             return (
                 f"{self.stack.services.snapshots.presign_get(snapshot.uri)} {snapshot.sha256}{bump}",

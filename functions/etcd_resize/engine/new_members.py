@@ -69,9 +69,11 @@ def _check_no_new_join_obstacle(
             image_name=previous.image_name or record.image_name,
         )
         earlier_texts = {obstacle.text for obstacle in _find_join_obstacles(completed, before, cluster)}
+
     for obstacle in _find_join_obstacles(record, after, cluster):
         if obstacle.text in earlier_texts:
             continue
+
         reverted = {
             name: before[name] for name in obstacle.parameters if before.get(name, after[name]) != after[name]
         }
@@ -115,6 +117,7 @@ def _find_join_obstacles(
     settings = with_published_etcd_releases(
         parse_stored_settings(properties, record.documents), record.published_releases
     )
+
     version = ""
     parameter = ""
     with suppress(InvalidRequest):  # The validation of the UserData reports an etcd that cannot be installed.
@@ -124,6 +127,7 @@ def _find_join_obstacles(
             parameter = next((name for name in decisions.VERSION_PARAMETERS if properties[name].strip()), "")
         else:
             version = _predict_distribution_version(settings, record.image_name, cluster)
+
     instance_type = dict(settings.instance_attributes)["InstanceType"]
     member = NewMember(
         version, parameter, instance_type, record.architecture, settings.quota, settings.volume_gib

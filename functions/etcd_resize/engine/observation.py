@@ -60,6 +60,7 @@ class LearnerDiagnosis:
         """
         if view is None:
             return {}
+
         now = self._clock.monotonic()
         for learner in view.learners:
             if now - self._examined_at.setdefault(learner.id, now) < DIAGNOSIS_INTERVAL_SECONDS:
@@ -70,6 +71,7 @@ class LearnerDiagnosis:
             except (Refused, Retryable) as error:
                 logger.warning("cannot examine %s: %s", learner.label, error)
             self._examined_at[learner.id] = self._clock.monotonic()
+
         return {
             member_id: cause
             for member_id, (cause, found_at) in self._found.items()
@@ -82,6 +84,7 @@ class LearnerDiagnosis:
         hosts = learner.hosts | leader.hosts if leader else learner.hosts
         identities = [managed.identity for managed in state.members if managed.identity.address in hosts]
         examination, statuses = self._gateway.examine_with_statuses(state.cluster_id, "", "", identities)
+
         self._history = update_history(
             self._history,
             self._clock.time(),
@@ -89,11 +92,13 @@ class LearnerDiagnosis:
             build_peer_links(examination),
             examination.metrics,
         )
+
         metrics = map_metrics_to_hosts(examination)
         members = [
             collect_evidence(identity, examination.view, statuses, metrics, self._history)
             for identity in identities
         ]
+
         for member in members:
             if not member.is_learner:
                 continue
@@ -132,6 +137,7 @@ class ResizeObserver:
         causes = self._diagnosis.find_causes(
             self._last_view
         )  # This can take seconds, so it precedes the view.
+
         now = self._services.clock.monotonic()
         is_poll_due = now - self._statuses_polled_at >= STATUS_POLL_INTERVAL_SECONDS
         # The status of a ready instance matters only when it is about to join, and so not while a learner is loading.
@@ -143,6 +149,7 @@ class ResizeObserver:
             if number < joining_count or self._statuses[candidate].state != READY
         ]
         view = self._read_view_and_verify_cluster_id(identities if is_poll_due else ())
+
         members = {
             desired.identity: view and view.find_member_by_url(desired.identity.peer_url)
             for desired in self._desired_members
@@ -153,6 +160,7 @@ class ResizeObserver:
             if not member or (member.is_learner and not member.health.serving)
         ]
         pending.sort(key=lambda identity: not members[identity])  # Put a learner first.
+
         # A status from the time when the member was healthy is outdated.
         unpolled = (
             pending
@@ -163,6 +171,7 @@ class ResizeObserver:
         self._pending_members = pending
         if is_poll_due:
             self._statuses_polled_at = now
+
         if view:
             self._last_view = view
             self._unhealthy_since = resize.track_unhealthy_voters(self._unhealthy_since, view, now)
@@ -185,6 +194,7 @@ class ResizeObserver:
                 raise
             return None
         self._statuses |= statuses
+
         if not state.cluster_id:
             check_is_current_cluster(state, view)
             self._stack.lock.write_state(state.with_cluster_id(view.cluster_id))
@@ -215,11 +225,13 @@ class ResizeObserver:
         identities = [
             desired.identity for desired in self._desired_members if desired.identity.address in hosts
         ]
+
         try:
             statuses = self._services.proxy.get_instance_statuses(identities)
         except (Refused, Retryable) as error:
             logger.warning("cannot examine the unhealthy members: %s", error)
             return ""
+
         members = [collect_evidence(identity, view, statuses, {}, HealthHistory()) for identity in identities]
         causes = (cause for cause in find_causes(members, None) if cause.kind != "unknown")
         return "".join(f"; on {cause.member}, {cause.text}" for cause in causes)

@@ -76,6 +76,7 @@ class PlanGate:
             disruption = find_disruption(next(iter(plan.steps), None), view)
             if not disruption:
                 return plan
+
             try:
                 self._check_event_is_newest()
                 is_view_outdated = self._gate.reserve(disruption)
@@ -88,9 +89,11 @@ class PlanGate:
                 return replace(plan, steps=(self._wait_for_lock_or_refuse(error),))
             except Retryable as error:
                 return replace(plan, steps=(plan_wait_until_safe(error.problem.text, error.problem.remedy),))
+
             if current.cluster_id != view.cluster_id:
                 return replace(plan, steps=(plan_wait_until_safe("another cluster has answered"),))
             view = current
+
         if blocker := plan_wait_if_unsafe(disruption.judge()):
             return replace(plan, steps=(blocker,))
         self._reviewed = plan.steps[0], disruption, view

@@ -31,12 +31,14 @@ def take_snapshot(
     of the proxy function is lost, this waits for the snapshot to appear in the bucket.
     """
     _check_snapshot_cannot_crash_member(stack, source)
+
     clock = stack.services.clock
     deadline = min(clock.monotonic() + SNAPSHOT_TIMEOUT_SECONDS, gateway.long_call_deadline)
     name_prefix = snapshot_names.format_name_prefix(clock.time(), last=last)
     may_be_behind = source.is_learner or not source.health.serving
     if last and may_be_behind:
         name_prefix = snapshot_names.format_partial_name_prefix(clock.time())
+
     try:
         uri = gateway.copy(stack.cluster, name_prefix, source, comparable=comparable)
     except Unanswered:

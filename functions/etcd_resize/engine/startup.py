@@ -94,6 +94,7 @@ def _assess_members(stack: ManagedStack, state: State, view: ClusterView | None)
     )
     suspects = [managed for managed in members if managed.identity.address in unhealthy_hosts]
     statuses = stack.services.proxy.get_instance_statuses(managed.identity for managed in suspects)
+
     names = [managed.name for managed in members]
     stored = []
     evidence = []
@@ -105,6 +106,7 @@ def _assess_members(stack: ManagedStack, state: State, view: ClusterView | None)
         evidence.append(
             replace(collect_evidence(managed.identity, view, statuses, {}, HealthHistory()), name=name)
         )
+
     report = replace(
         assess_view(view).report if view else HealthReport(),
         managed=tuple(stored),

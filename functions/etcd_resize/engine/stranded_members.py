@@ -47,10 +47,12 @@ def protect_stranded_members(executor: StepExecutor, reason: str = "") -> None:
     stranded = [managed for managed in stack.state.members if managed.instance not in staying]
     if not stranded:
         return
+
     executor.wait_for_interrupted_change()  # The failed update may still add a member, or lift a protection.
     view = stack.try_to_read_view()
     if view and view.has_quorum:
         stranded = [managed for managed in stranded if view.find_member_by_url(managed.identity.peer_url)]
+
     errors: dict[str, Refused | Retryable] = {}
     for managed in stranded:
         try:
@@ -58,6 +60,7 @@ def protect_stranded_members(executor: StepExecutor, reason: str = "") -> None:
         except (Refused, Retryable) as error:
             if not _is_out_of_reach_of_cleanup(stack, managed):
                 errors[managed.name] = error
+
     if errors:
         cause = next(iter(errors.values()))
         text = "; ".join(filter(None, (reason, cause.problem.text, f"{', '.join(errors)} may still vote")))

@@ -83,6 +83,7 @@ def stream_snapshot_to_bucket(
     revision = etcd.read_revision(source)
     name = snapshot_names.format_name(request.name_prefix, revision, source.name)
     chunks = etcd.stream_snapshot(source)
+
     contents = None
     if request.comparable:
         # Start the snapshot now, so that a later compaction does not affect it.
@@ -91,6 +92,7 @@ def stream_snapshot_to_bucket(
             contents = etcd.summarize_keyspace(source, revision)
         except (Refused, Retryable) as error:
             logger.warning("%s can be restored, but not compared: %s", name, error)
+
     return upload(request.cluster, name, chunks, source.health.version, contents)
 
 
@@ -123,6 +125,7 @@ def read_cluster_status_and_test_voters(
         view = max(view, etcd.observe_cluster(cluster_id), key=_get_slowest_read_seconds)
     if view.cluster_id != cluster_id:
         return operations.ExaminationWithStatuses(view)
+
     serving_voters = (member for member in view.voters if member.health.serving and member.client_urls)
     with ThreadPoolExecutor(1, thread_name_prefix="metrics") as pool:
         # A member's other client URLs are DNS names, which may lead to a different member.
@@ -135,6 +138,7 @@ def read_cluster_status_and_test_voters(
         metrics = pool.submit(
             _run_optional_probe, fetch_metrics_and_watch_suspect_links, etcd, clock, urls, view
         )
+
         voter_tests = tuple(
             _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters
         )
@@ -142,6 +146,7 @@ def read_cluster_status_and_test_voters(
         store = key_values.EtcdKeyStore(etcd)
         find_paused = partial(patroni_keys.find_paused_clusters, store, delete_resumed=bool(key))
         paused = _run_optional_probe(find_paused) if view.has_quorum else None
+
         metrics_by_url = metrics.result() or {}
         return operations.ExaminationWithStatuses(
             view, voter_tests, permission_problem, tuple(metrics_by_url.values()), paused_patroni=paused
@@ -157,6 +162,7 @@ def fetch_metrics_and_watch_suspect_links(
     shows whether messages still arrive, and gives a member that has just started the time to connect to its peers.
     """
     first = etcd.fetch_metrics(urls)
+
     measured = {figures.member_id for figures in first.values()}
     serving = {format_hex_id(member.id) for member in view.voters if member.health.serving} if view else set()
     are_all_connected = all(
@@ -164,6 +170,7 @@ def fetch_metrics_and_watch_suspect_links(
     )
     if len(measured) <= 1 or (are_all_connected and measured <= serving):
         return first
+
     clock.sleep(SILENCE_SECONDS)
     return {
         url: mark_silent_peers(first[url], later, view) for url, later in etcd.fetch_metrics(first).items()
@@ -205,6 +212,7 @@ def _probe_voter_write_certificate_and_v2_api(
         # The member is healthy. Either the database is full, which etcd's alarm reports, or the permission for the
         # key is missing.
         pass
+
     serves_v2 = v2_api.is_supported_by(member.health.version) and _run_optional_probe(
         etcd.is_serving_v2_api, member
     )
@@ -327,6 +335,7 @@ class _Invocation:
         if not (route and route.operation.accepts_arguments(event.arguments)):
             call = f"{event.operation}({', '.join(event.arguments)})"
             raise Refused(f"the function inside the VPC does not know {call}", "run etcd-resize deploy first")
+
         if event.access:
             self.access = event.access
             self.etcd = self.proxy.get_etcd_client(event.access)
@@ -335,6 +344,7 @@ class _Invocation:
         else:
             with before_disruption():
                 self._check_deadline()
+
         return route.handler(self, from_dict(route.operation, event.arguments))
 
     def prepare_etcd(self) -> EtcdClient:

@@ -100,6 +100,7 @@ def check_cluster_health(
     state = stack.reload()
     if not state.reconciled_member_lists:
         return None
+
     observed = Observations(
         cluster,
         services.clock.time(),
@@ -110,13 +111,16 @@ def check_cluster_health(
         quota=stack.settings.quota,
         is_joined=bool(stack.settings.endpoints),
     )
+
     reads = _start_reads(stack, observed, _READS_DURING_MEMBER_TESTS)
     name_check = NameCheck(stack, observed, reads[Topic.SIZE], deadline)
     observed = _observe_for_guards(stack, observed, deadline, read_only=read_only, on_demand=on_demand)
+
     deadline.shorten_to(GRACE_SECONDS)
     reads |= _start_reads(stack, observed, _select_reads_after_member_tests(stack, on_demand=on_demand))
     for read in reads.values():
         observed = read.merge_into(observed, deadline)
+
     if observed.deployed and observed.deployed.status.is_changing and not observed.is_key_unusable:
         # An update changes the bucket's default key before the stored settings.
         observed = replace(observed, key_problem=None)
@@ -124,6 +128,7 @@ def check_cluster_health(
         observed = replace(
             observed, problem=replace(problem, command=_suggest_command_to_fix_login(problem, stack))
         )
+
     running = new_members.describe_running_cluster(state, observed.view)
     observed = replace(
         observed, join_problems=tuple(new_members.find_join_problems(stack.stored_settings, running))
@@ -322,12 +327,14 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     read_only = isinstance(event, Mapping) and event.get("action") == ReadHealthReport.wire_name
     stack = ManagedStack(create_services(), os.environ["STATE_PREFIX"])
     deadline = Deadline(stack.services, AUTOMATION_TIMEOUT_SECONDS)
+
     max_snapshot_age = compute_max_snapshot_age(
         os.environ["SNAPSHOT_RATE"], int(os.environ["SNAPSHOT_MAX_AGE_HOURS"])
     )
     max_check_age = MAX_CHECK_AGE_HOURS * 3600.0 if os.environ["SNAPSHOT_CHECK"] == "on" else None
     wants_test_write = read_only and from_dict(ReadHealthReport, event).test_write
     check_memory_mb = int(os.environ.get("SNAPSHOT_CHECK_MEMORY", "0"))
+
     report = check_cluster_health(
         stack,
         max_snapshot_age,
@@ -336,12 +343,14 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         on_demand=read_only,
         check_memory_mb=check_memory_mb,
     )
+
     deadline.shorten_to(GRACE_SECONDS)
     stack = limit_reads(stack, deadline)
     if report is None:
         if not read_only and _is_stack_being_created(stack):
             heartbeat.emit_heartbeat_metric(stack.name, stack.services.clock.time())
         return {"text": ["the cluster is not complete yet"]}
+
     if not read_only:
         stop_abandoned_instances(stack.services, report.observed.state)
     if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
@@ -354,6 +363,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
             report, refreshing=replace_outdated_members_if_due(stack, report, days, hour, read_only=read_only)
         )
     report = replace(report, scheduled_jobs=_list_scheduled_jobs(stack, report))
+
     if not read_only:
         _log_report(report, stack.name, context.aws_request_id)
         metrics = build_metrics(report)
@@ -408,11 +418,13 @@ def _log_report(report: HealthCheck, stack: str, request_id: str) -> None:
     # The keys are not passed to the constructor, because in a warm function it reuses the logger of an earlier
     # event.
     logger.append_keys(stack=stack, cluster=report.observed.cluster, request=request_id)
+
     data = serialize_report(report)
     for key in ("text", "managed", "dns_names", "elected", "newer_version", "findings", "links", "evidence"):
         del data[key]
     del data["scheduled_jobs"]
     del data["snapshot_size"], data["recovery_running"]
+
     for member in data.pop("members"):
         del member["reachable"], member["follows"], member["revision"]
         log = logger.info if member["healthy"] else logger.warning

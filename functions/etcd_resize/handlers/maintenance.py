@@ -51,6 +51,7 @@ def run_maintenance_action(stack: ManagedStack, event: object, budget: float) ->
             return upload.serialize_response(member_logs.upload_requested_logs(stack, upload))
         except Refused as reason:  # A raised error would fire an alarm.
             return {"Refused": str(reason)}
+
     if not isinstance(action, str) or action not in ROUTES:
         names = ", ".join((*ROUTES, operations.UploadMemberLogs.wire_name))
         raise InvalidRequest(f'the event must be {{"action": …}} with one of {names}')
@@ -58,6 +59,7 @@ def run_maintenance_action(stack: ManagedStack, event: object, budget: float) ->
         request = from_dict(ROUTES[action].operation, event)
     except MalformedRecord as error:
         raise InvalidRequest(error.problem.text) from error
+
     takes_snapshot = isinstance(request, operations.CreateSnapshot | operations.SnapshotAndAutoDefragment)
     on_demand = isinstance(request, operations.CreateSnapshot) and request.on_demand
     with log_job_error(Job.SNAPSHOT, on_demand=on_demand) if takes_snapshot else nullcontext():

@@ -115,9 +115,11 @@ def handler(event: object, context: Any) -> None:
         if zone := event.get("zone"):
             _limit_negative_ttl(zone)
         return
+
     response.check_event_origin(
         event, context.invoked_function_arn, local=response.LOOPBACK_RESPONSES_VARIABLE in os.environ
     )
+
     request = normalize_event(event)
     problem = ""
     result = ResourceResponse(request.get("PhysicalResourceId") or "none")
@@ -132,6 +134,7 @@ def handler(event: object, context: Any) -> None:
     except Exception as bug:
         problem = f"the function has a bug ({describe_bug(bug)}): {REPORT_BUG_REMEDY}"
         logger.exception("a defect of this function")
+
     failed = bool(problem) and may_fail
     response.respond_to_event(request, context, result.physical_id, problem, result.attributes, failed=failed)
 
@@ -149,11 +152,13 @@ def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
     current = request.get("PhysicalResourceId", "")
     if request["RequestType"] == "Delete":
         return ResourceResponse(current)
+
     requested = properties["VpcId"]
     if request["RequestType"] == "Create":
         current = _find_previous_vpc(request["StackId"], properties["Provider"], requested) or requested
     if problem := vpc.find_vpc_change_problem(current, requested):
         raise Refused.from_problem(problem)
+
     # The template of release 0.7 lacks this property.
     subnets = [subnet.strip() for subnet in properties.get("SubnetIds", ())]
     if request["RequestType"] == "Create" and subnets:
@@ -268,11 +273,13 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     physical_id = request.get("PhysicalResourceId")
     if request["RequestType"] == "Delete":
         return ResourceResponse(physical_id or NEW_STACK_ID)
+
     if properties["HostedZoneId"] and properties["Domain"] and not properties["ExistingEndpoints"].strip():
         _check_domain_available(
             properties["HostedZoneId"], properties["Domain"], properties["Provider"], is_new=not physical_id
         )
     _check_new_subnets_reach_s3(request)
+
     markers = properties["Markers"]
     if not physical_id:
         is_new = not _may_have_members(request["StackId"], properties["Provider"])
@@ -282,6 +289,7 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
         # The template of release 0.6 lacks this property.
         if is_new and "NewSnapshotCheckMemory" in properties:
             physical_id += CHECK_MEMORY_SEPARATOR + properties["NewSnapshotCheckMemory"]
+
     legacy_markers = (
         physical_id.removeprefix(LEGACY_ID_PREFIX).split(",")
         if physical_id.startswith(LEGACY_ID_PREFIX)
@@ -294,6 +302,7 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
         if legacy_markers
         else {}
     )
+
     return ResourceResponse(
         physical_id,
         {
@@ -320,6 +329,7 @@ def _check_domain_available(zone: str, domain: str, provider: str, *, is_new: bo
             raise reason.with_context("it is unknown whether another cluster uses the domain") from reason
         logger.warning("cannot check whether another cluster uses the domain: %s", reason)
         return
+
     if providers and provider not in providers:
         names = ", ".join(sorted(members.values()))
         raise Refused(
@@ -343,6 +353,7 @@ def _check_new_subnets_reach_s3(request: Event) -> None:
     )
     if not before or set(after) <= set(before):
         return
+
     public = properties["PublicAddresses"] == "on" or (
         not properties["PublicAddresses"] and request["PhysicalResourceId"].startswith(LEGACY_ID_PREFIX)
     )
@@ -445,10 +456,12 @@ def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:
         if properties.get("Owner") == "stack":
             _limit_negative_ttl(properties["HostedZoneId"])
         return ResourceResponse(properties["HostedZoneId"])
+
     zone = request["PhysicalResourceId"]
     with suppress(Refused):
         if any(names.zone == zone for names in list_names_of_possible_voters(_read_states())):
             return ResourceResponse(zone)  # The deletion of the cluster was refused, so the records stay.
+
     try:
         retry_while_refused(HostedZone(zone).check_empty)
     except Refused as reason:  # CloudFormation deletes the zone next, or reports why it cannot.

@@ -112,6 +112,7 @@ def verify_newest_snapshot_and_store_result(stack: ManagedStack, budget: float, 
     snapshot = services.snapshots.describe_newest_snapshot(stack.cluster)
     if snapshot is None:
         return {"Nothing": "there is no snapshot yet"}
+
     started_at = services.clock.monotonic()
     failure = None
     result = SnapshotCheckResult(0.0, snapshot.uri, memory_mb=memory_mb)
@@ -127,10 +128,12 @@ def verify_newest_snapshot_and_store_result(stack: ManagedStack, budget: float, 
         # The function has hit a limit, so it would fail in the same way again.
         if cause.problem.kind == "snapshot":
             result = replace(result, command=cause.problem.command)
+
     seconds = round(services.clock.monotonic() - started_at, 1)
     result = replace(result, finished_at=services.clock.time(), problem=str(failure or ""), seconds=seconds)
     services.state_store.write_snapshot_check_result(stack.prefix, result)
     logger.info("checked: %s", result)
+
     if failure:
         raise failure.with_context(snapshot.uri)
     return {"Checked": snapshot.uri, "Keys": str(result.keys), "Seconds": str(seconds)}
@@ -196,12 +199,14 @@ def verify_snapshot(
             snapshot_file.read_snapshot_metadata(read, path.stat().st_size)
         except Refused as error:
             raise BadSnapshot(error.problem.text) from error
+
         oldest, newest = snapshot_file.read_revision_range(read)
         if expected and expected.revision < oldest:
             expected = None  # A compaction has discarded the revision at which the member counted its keys.
         revision = min(expected.revision, newest) if expected else newest
         changes = snapshot_file.iter_keys_up_to_revision(read, revision)
         keys = snapshot_file.count_live_keys(iterate_with_time_and_memory_checks(changes, limits))
+
     if expected and (mismatch := describe_snapshot_mismatch(expected, KeyspaceSummary(revision, keys))):
         raise BadSnapshot(mismatch)
     return keys
@@ -230,6 +235,7 @@ def _verify_structure(path: Path, etcdutl: Path, limits: Limits) -> None:
     """
     limit = check_memory.compute_etcdutl_memory_limit(limits.memory_mb)
     with_memory_limit = ["/bin/sh", "-c", f'ulimit -d {limit // 1024}; exec "$@"', "sh"]
+
     try:
         process = subprocess.run(
             [*with_memory_limit, str(etcdutl), "snapshot", "status", str(path)],
@@ -242,6 +248,7 @@ def _verify_structure(path: Path, etcdutl: Path, limits: Limits) -> None:
         raise limits.build_limit_exceeded_error("time") from error
     if process.returncode == 0:
         return
+
     output = process.stderr.decode(errors="replace").strip()
     # In a Lambda function, only the kernel's out-of-memory killer sends SIGKILL.
     if process.returncode == -signal.SIGKILL or any(failure in output for failure in _ALLOCATION_FAILURES):

@@ -49,12 +49,14 @@ def _isolate_members(services: Services, request: IsolationRequest, budget: floa
     state = stack.reload_state_and_check_ready_for_change()
     client = MemberDataClient(stack, state.stack_id, services.clock.monotonic() + budget)
     stopping, failures = _stop_diverged_members(client, state, request.members)
+
     saved = {}
     for divergence, member in stopping.items():
         try:
             saved[member.name] = _save_database(client, state, divergence, member)
         except (Refused, Retryable) as error:
             failures[member.name] = error.problem.text
+
     if failures:
         raise Refused(
             f"cannot save the data of {', '.join(failures)}: {'; '.join(failures.values())}",
@@ -79,6 +81,7 @@ def _stop_diverged_members(
             members, disruption = _find_members_to_stop(stack, state, names)
         # Without a quorum, the command has told the user that clients lose these members.
         gate.admit(disruption, is_confirmed=not disruption.assessment.report.has_quorum)
+
         # A member that has stopped no longer shows that it had split off.
         _record_divergences(stack, state, members)
         for divergence, member in members.items():
@@ -100,12 +103,14 @@ def _find_members_to_stop(
         raise
     except Retryable:  # No member responds.
         view = None
+
     desired_by_instance = {managed.instance: managed.desired for managed in state.members}
     members = {
         divergence: desired_by_instance[divergence.instance]
         for divergence in find_divergences(stack, state, view)
         if divergence.member in names and not divergence.snapshot
     }
+
     if view is None or view.cluster_id != state.cluster_id:
         view = ClusterView(state.cluster_id, (), has_quorum=False)
     assessment = assess_view(view)

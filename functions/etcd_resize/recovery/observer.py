@@ -156,6 +156,7 @@ class RecoveryObserver:
             # The agent that answers in place of a terminated instance runs on a foreign one, and gets no command.
             if statuses[managed.identity].state != UNREACHABLE and self._is_terminated(managed.instance):
                 statuses[managed.identity] = InstanceStatus()
+
         ec2_statuses = {
             managed.instance: services.instances.get_state_and_scheduled_stop(managed.instance)
             for managed in members
@@ -197,6 +198,7 @@ class RecoveryObserver:
             # Another cluster now has these addresses.
             if view and view.cluster_id != state.cluster_id:
                 view = None
+
         foreign_members = list(state.external_endpoints)
         has_quorum = bool(view and view.has_quorum)
         if view and has_quorum:

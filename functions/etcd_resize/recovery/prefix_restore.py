@@ -96,6 +96,7 @@ def handle_prefix_restore_request(
         if request.action == "create-secret":
             _create_secret_if_missing(stack, folder)
             return {}
+
         restore = PrefixRestore(stack, folder, request, budget)
         logger.info("restore of a prefix in %s: %r", request.stack, request.action)
         if request.action == "begin":
@@ -133,9 +134,11 @@ class PrefixRestore:
         self._clock = stack.services.clock
         self._deadline = self._clock.monotonic() + budget
         self._run_folder = format_run_folder(stack.cluster, request.run)
+
         self._state = self._reload_state()
         if not (_RUN_PATTERN.fullmatch(request.run) and self._has_proof_of_access()):
             raise Refused("the request does not prove access to the cluster's keys", "run the command again")
+
         self._prefix = decode_key(request.prefix)
         decisions.check_prefix(self._prefix)
         self._gateway = stack.connect(self._state)
@@ -245,6 +248,7 @@ class PrefixRestore:
             self._request.overwrite and plan.get_tally("different").count and not progress.backup_uri
         )
         deadline = min(self._deadline, self._clock.monotonic() + WRITE_SECONDS)
+
         while progress.finished_batches < len(plan.batches):
             remaining = plan.batches[progress.finished_batches :]
             view = self._read_view_of_planned_cluster(plan)
@@ -255,6 +259,7 @@ class PrefixRestore:
             progress = self._apply_batch(remaining[0], progress)
             if self._clock.monotonic() >= deadline:
                 break
+
         logger.info("%d of %d keys are restored", progress.restored, plan.write_count)
         return {"Progress": progress}
 

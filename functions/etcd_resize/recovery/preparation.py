@@ -54,6 +54,7 @@ class DataPreparation:
                 else None
             ),
         )
+
         self.requested_snapshot: RestoreSnapshot | None = None
         """The prepared snapshot of a restore, or None for a repair."""
         self.lease_summary: LeaseSummary | None = None

@@ -100,12 +100,14 @@ class RecoveryPreviewer:
         self._preparation.check_final_snapshot_can_be_uploaded(
             state.recovery, survivors, has_quorum=observation.has_quorum
         )
+
         auth_enabled = (
             self._stack.connect_to_endpoints(state.endpoints).asks_for_users()
             if observation.has_quorum
             else self._stack.settings.user
         )
         users = "replaced" if snapshot.admins else "disabled" if auth_enabled else ""
+
         is_staged = bool(choose_staging_member(state, view, survivors, snapshot, StagingProgress()))
         preview = RecoveryPreview(
             self._preparation.lease_summary,
@@ -117,6 +119,7 @@ class RecoveryPreviewer:
             ),
             terms=terms,
         )
+
         if terms.has_quorum and not preview.has_quorum:
             running = find_running_members(view, survivors)
             silent = sorted(

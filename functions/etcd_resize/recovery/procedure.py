@@ -182,6 +182,7 @@ class _RecoveryProcedure:
                 raise
             self._acquire_lock(state)
             return self._record_foreign_endpoints(reason.view)
+
         self._acquire_lock(state)
         had_quorum = self._observation.has_quorum or bool(state.checkpoint and state.checkpoint.had_quorum)
         try:
@@ -191,6 +192,7 @@ class _RecoveryProcedure:
             is_undone = self._undo_or_release()
             if isinstance(reason, LockedOut) and not is_undone:  # The new cluster is running.
                 raise
+
             error = reason.with_context(
                 phases.describe_cluster_after_failure(
                     self._stack.state, is_undone=is_undone, had_quorum=had_quorum
@@ -249,6 +251,7 @@ class _RecoveryProcedure:
         result = preparation.retry(
             lambda: preparation.member_data.stage_snapshot(step.member, step.snapshot, revision)
         )
+
         progress = staging.record_staging_result(
             self._progress.staging, step.member, revision, result, len(state.members)
         )
@@ -256,6 +259,7 @@ class _RecoveryProcedure:
             logger.warning(
                 "%s has not staged the snapshot: %s", step.member.name, result.problem or "no result"
             )
+
         self._stack.lock.check_held()
         preparation.prepare_requested_snapshot()
         self._progress = replace(
@@ -415,6 +419,7 @@ class _RecoveryProcedure:
             self._executor,
             request=build_lock_request(self._stack, self._request, previous_state, step.members),
         )
+
         # Stopping may have taken minutes.
         elapsed_seconds = self._clock.time() - previous_state.lock.started_at
         try:
@@ -434,6 +439,7 @@ class _RecoveryProcedure:
             if is_outage(reason):
                 raise
             logger.warning("the cluster is working, but not all members have joined: %s", reason)
+
         state = self._stack.state
         absent_members = tuple(
             managed for managed in previous_state.members if managed.desired not in step.members
@@ -447,6 +453,7 @@ class _RecoveryProcedure:
                 settled=False,
             )
         )
+
         view = self._stack.connect_to_endpoints(self._stack.state.endpoints).view()
         # An abandoned instance may come back with the old cluster, so clients must no longer find it.
         request = build_lock_request(
@@ -463,6 +470,7 @@ class _RecoveryProcedure:
         # After LockedOut, the new cluster is already running. After a failed call, it may be.
         if isinstance(reason, LockedOut) or is_failed_call(reason):
             raise reason
+
         survivors = self._poll_instances()
         status = survivors.statuses[member.identity]
         if is_first_member_merely_slow(status, estimate_first_member_bytes(self._stack, self._stack.state)):
@@ -473,11 +481,13 @@ class _RecoveryProcedure:
                 f" has, stop the instance {member.instance}, and repeat the command that began this recovery with"
                 f" --give-up {member.name}",
             ) from reason
+
         if self._request.lossless:  # The user has confirmed no choice of data.
             raise Refused(reason.problem.text, f"run {REPAIR_COMMAND} again") from reason
         has_reported_failure = status.state != READY or status.last_message.startswith(RESTORE_FAILED_PREFIX)
         if not (has_reported_failure or is_evidence(reason)):
             raise reason
+
         data = self._data
         self._progress = replace(self._progress, failed_members=(*self._progress.failed_members, member))
         is_last_candidate = not phases.find_bootstrap_candidates(survivors, self._progress)
@@ -485,6 +495,7 @@ class _RecoveryProcedure:
         is_source_damaged = self._failed_source and self._failed_source.is_damaged
         if is_last_candidate or is_source_damaged:
             raise UnusableSource.from_problem(reason.problem) from reason
+
         logger.warning("%s, so another member bootstraps the cluster", reason)
         # A member that may have started the cluster may also have taken writes, which no verdict covers.
         is_unchanged = is_before_point_of_no_return(self._stack.state, survivors)
@@ -497,11 +508,13 @@ class _RecoveryProcedure:
         source = data.source
         if not source:
             return
+
         # An instance that is still stopped has failed in etcdutl. The error of its etcd is then an earlier one.
         output = status.last_message if status.stopped else status.fatal_error or status.last_message
         is_damaged = indicates_damaged_data(output)
         failed_members = self._progress.failed_members
         may_be_failed_download = data.snapshot and status.stopped and not may_indicate_damaged_data(output)
+
         # If the instances or S3 are at fault, other data would fail in the same way.
         may_be_infrastructure = indicates_host_problem(output) or (source.member and may_be_failed_download)
         if is_last_candidate and may_be_infrastructure:
@@ -515,6 +528,7 @@ class _RecoveryProcedure:
                 "To discard the data on these instances, and continue from a snapshot on new ones",
             )
             raise DataAtRisk(reason.problem.text, remedy, offer) from reason
+
         is_member_data_suspect = source.member and not may_be_failed_download
         if is_damaged or is_member_data_suspect:
             self._failed_source = replace(source, problem=reason.problem.text, is_damaged=is_damaged)

@@ -33,6 +33,7 @@ class SnapshotIndex:
         """Read all revisions of a snapshot. Raise Refused if the index would not fit into memory."""
         self._read = read
         self._locations = dict[bytes, int]()
+
         index_bytes = 0
         outer_markers = set(list_boundary_patroni_markers([prefix]))
         for key, offset, length in snapshot_file.iter_record_locations(read):
@@ -49,6 +50,7 @@ class SnapshotIndex:
                     " function's memory",
                     "restore longer prefixes one after another",
                 )
+
         self.keys = sorted(key for key in self._locations if key.startswith(prefix))
         self.patroni_prefixes = find_patroni_prefixes(
             self._locations, lambda key: self.read_value_and_lease(key)[0]

@@ -185,6 +185,7 @@ class RepairSources:
         file_name = get_file_name(recovery.snapshot_uri)
         originals = [uri for uri in uris if get_file_name(uri) == file_name and parse_snapshot_time(uri)]
         recovery = replace_origin_if_unreadable(services, recovery, originals)
+
         failed_uris = {source.uri for source in self._request.failed_sources}
         candidates = select_candidate_snapshots(uris, recovery, MAX_UNREADABLE_SNAPSHOTS)
         snapshots = [
@@ -192,6 +193,7 @@ class RepairSources:
             for uri in candidates[:MAX_SNAPSHOT_CANDIDATES]
             if uri not in failed_uris
         ]
+
         if all(source.problem for source in snapshots) and any(source.is_unexamined for source in snapshots):
             snapshots += (
                 replace(describe_unread_snapshot(uri, recovery), is_unexamined=True)
@@ -212,10 +214,12 @@ class RepairSources:
         search_until = math.inf
         sources = rank_recovery_sources(members, snapshots)
         failures = list[RecoverySource]()
+
         for index, source in enumerate(sources):
             others = (*failures, *sources[index + 1 :])
             if source.member:
                 return SourceRanking((source, *others)), failures
+
             is_worth_trying = source.uri not in give_up if source.is_unexamined else not source.problem
             if not is_worth_trying:
                 failures.append(source)
@@ -223,6 +227,7 @@ class RepairSources:
             if clock.monotonic() >= search_until:
                 failures.append(replace(source, problem="no time was left to read it", is_unexamined=True))
                 continue
+
             prepare = partial(self._prepare_snapshot, source, others)
             is_needed = source.uri not in give_up and search_until == math.inf
             try:
@@ -314,9 +319,11 @@ class RepairSources:
         source = next(iter(ranking.sources), None)
         if not source or ranking.snapshot:
             return PreparedData(source, ranking.snapshot, lease_summary=ranking.lease_summary)
+
         owner = find_members_with_data(state, survivors)[source.member]
         if owner not in failed_members and not self._preparation.needs_upload(source.member, survivors):
             return PreparedData(source, owner=owner)
+
         snapshot, lease_summary = self._preparation.upload_and_revoke_leases(owner)
         if owner in failed_members or lease_summary.changes_data:
             return PreparedData(source, snapshot, lease_summary=lease_summary)

@@ -100,6 +100,7 @@ def build_response(executor: StepExecutor, publisher: DnsPublisher, *, is_rollba
     stack = executor.stack
     obstacle = _add_dns_names_and_find_obstacle(executor, publisher, is_rollback=is_rollback)
     record_published_names(stack, publisher.served_names, has_resolved=publisher.has_resolved_name)
+
     state = stack.state
     current_settings = {**dict(stack.settings.launch_settings), "Release": AGENT_VERSION}
     if stack.authority and not stack.settings.endpoints:
@@ -110,6 +111,7 @@ def build_response(executor: StepExecutor, publisher: DnsPublisher, *, is_rollba
     }
     if not obstacle:
         attributes["Endpoints"] = response.format_dns_endpoints(state, stack.settings.domain)
+
     warnings = (
         publisher.warning,
         response.format_address_warning(attributes.get("Endpoints", ""), obstacle),
@@ -133,6 +135,7 @@ def _add_dns_names_and_find_obstacle(
         # The membership is correct, so this failure must not roll back the update.
         logger.warning("cannot add the DNS names to the certificates: %s", reason)
         has_certificates = False
+
     publisher.wait_for_moved_names(executor.deadline)
     if not domain:
         return "Set Domain to get DNS names"
@@ -140,6 +143,7 @@ def _add_dns_names_and_find_obstacle(
         return (
             "Not all members have their DNS names in their certificates, so replace those that Outdated lists"
         )
+
     are_unresolvable = publisher.are_names_unresolvable(executor.deadline, is_rollback=is_rollback)
     # The command needs this while the outputs are missing.
     if are_unresolvable != stack.state.dns_names_unresolvable:

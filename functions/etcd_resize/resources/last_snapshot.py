@@ -288,6 +288,7 @@ class LastSnapshotSaver:
             if view and source.member
             else partial(self._keep_snapshot, source)
         )
+
         try:
             uri = self._retry(save, Refused, Retryable)
         except Refused as error:

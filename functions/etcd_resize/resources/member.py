@@ -197,6 +197,7 @@ def _build_and_store_launch_attributes(
             "an update to another release cannot replace members",
             "first deploy the release without replacing members, then replace them",
         )
+
     stored = stack.stored_settings
     settings = stack.settings
     identity = replace(properties.identity, cluster=stack.cluster, tls=settings.tls_settings is not None)
@@ -205,6 +206,7 @@ def _build_and_store_launch_attributes(
     spec = build_member_spec(stack.settings, stack.authority, identity, token, version)
     upload_url_prefix = services.restore_folder.get_upload_url_prefix(settings.cluster)
     spec = replace(spec, already_validated=True, lenient=stored.lenient, upload_url_prefix=upload_url_prefix)
+
     if spec.release and not settings.release:
         spec = replace(
             spec,
@@ -214,6 +216,7 @@ def _build_and_store_launch_attributes(
         )
     if obstacle := releases.find_version_conflict_in_deployment(spec.version, [version] if version else []):
         raise obstacle.with_context(f"{identity.name} cannot {'join' if version else 'start a cluster'}")
+
     attributes = {
         "Name": identity.name,
         **dict(settings.instance_attributes),
@@ -224,6 +227,7 @@ def _build_and_store_launch_attributes(
     attributes["UserData"] = _render_user_data_inline_or_via_s3(
         services, settings, spec, _compute_response_bytes_for_user_data(request, attributes)
     )
+
     instance_settings = {
         **dict(settings.launch_settings),
         "EtcdVersion": spec.version or releases.DISTRIBUTION,
@@ -235,6 +239,7 @@ def _build_and_store_launch_attributes(
     )
     if services.state_store.write_member_record_if_unchanged(identity, record):
         return attributes
+
     # Lambda has run this event twice. Both invocations must return the same attributes, because the further parts
     # of the UserData are cut from the record.
     existing_record = services.state_store.read_member_record(identity)
@@ -256,6 +261,7 @@ def _render_user_data_inline_or_via_s3(
         return userdata.encode(settings.dialect, document, available_bytes)
     except userdata.TooLarge:
         url = services.snapshots.upload_and_presign_user_data(spec.identity, document)
+
     fetch_document = userdata.render_fetcher(settings.dialect, url, document)
     with suppress(userdata.TooLarge):
         return userdata.encode(settings.dialect, fetch_document, available_bytes)

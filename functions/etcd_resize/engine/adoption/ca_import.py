@@ -55,6 +55,7 @@ def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
     services = stack.services
     if tls is None:
         return
+
     is_import = is_import_pending(stack)
     if (stack.settings.endpoints or is_import) and tls.authorities != state.authorities:
         raise Refused(
@@ -64,6 +65,7 @@ def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
     if not state.members:
         _check_constraints_of_new_authority(stack)
         return
+
     before = dict(stack.stored_settings.previous_properties)
     after = dict(stack.stored_settings.properties)
     _check_location_change(before, after, is_restored=bool(stack.settings.restore_from))
@@ -74,6 +76,7 @@ def select_and_verify_authority(stack: ManagedStack, state: State) -> None:
             "an update to another release cannot import the certificate authority",
             "first deploy the release with the previous ExistingEndpoints, then clear that parameter",
         )
+
     if is_import or _get_adopted_location(after) not in {"", _get_adopted_location(before)}:
         tls = replace(tls, adopted_ca_location=after["ExistingTlsBucketKey"])
         stack.authority = CertificateAuthority(services.key_store, services.clock, stack.cluster, tls)
@@ -93,6 +96,7 @@ def _check_constraints_of_new_authority(stack: ManagedStack) -> None:
     key_store = authority.key_store
     if key_store.read_pki_object(cluster, CA_DOCUMENT) or not importing.inherits_user_authority(authority):
         return
+
     document = parse_ca_document(location, key_store.read_object_from_other_bucket(location))
     chain = pki.read_chain_constraints(deserialize_ca(location, document))
     for number in range(1, stack.settings.size + 1):
@@ -134,6 +138,7 @@ def _check_members_use_authority(
             f"no member reports its certificate on port 2378, so the CA at {location} cannot be verified",
             CHECK_STATUS_REMEDY,
         )
+
     if not all(map(authority.has_signed, certificates)):
         raise Refused(
             f"the CA at {location} has not signed the members' certificates",

@@ -39,6 +39,7 @@ def add_join_obstacles_to_refusal(stack: ManagedStack, state: State) -> Iterator
     except Refused as refusal:
         if state.members:
             raise
+
         try:
             view = stack.connect(state).view()
         except (Refused, Retryable):
@@ -47,6 +48,7 @@ def add_join_obstacles_to_refusal(stack: ManagedStack, state: State) -> Iterator
             probes = _probe_ports(stack, state, view.members)
         except (Refused, Retryable):
             probes = PortProbes()
+
         obstacles = _find_obstacles(stack, view, view.members, probes)
         if not obstacles:
             raise
@@ -66,12 +68,14 @@ def examine_existing_members(stack: ManagedStack, state: State, view: ClusterVie
     members = [member for member in view.members if not member.hosts & state.addresses]
     if not (stack.settings.endpoints and members):
         return []
+
     try:
         probes = _probe_ports(stack, state, members)
     except (Refused, Retryable):
         if not state.members:
             raise
         probes = PortProbes()
+
     settings = _summarize_settings(stack.settings)
     obstacles = _find_obstacles(stack, view, members, probes)
     obstacles += filter(None, [decisions.find_unknown_authentication(probes.clients)])
@@ -81,6 +85,7 @@ def examine_existing_members(stack: ManagedStack, state: State, view: ClusterVie
         conflict := _find_name_conflict(stack.settings, members)
     ):
         raise Refused(conflict.text, "remove that member before you add more")
+
     unreadable = decisions.describe_unreadable_settings(
         dict(stack.settings.launch_settings), dict(stack.settings.etcd_options), tls=settings.tls
     )
@@ -103,6 +108,7 @@ def check_upgrade_keeps_login(stack: ManagedStack, state: State, view: ClusterVi
         releases.is_newer_than_3_4(voter.health.version) for voter in view.voters
     ):
         return
+
     new = _predict_new_etcd(stack, view.version)
     text = join_version.describe_token_conflict(new, [view.version]) if new else ""
     if text and stack.connect(state).asks_for_users():
@@ -120,12 +126,14 @@ def check_logins_without_client_cert_auth(stack: ManagedStack, state: State) -> 
     is_unchanged = not changes_settings(stack.stored_settings, *_LOGIN_PARAMETERS)
     if is_unchanged or not stack.authority or stack.can_log_in_by_certificate:
         return ""
+
     registry = stack.services.state_store.read_client_certificate_registry(stack.prefix)
     if names := [issued.name for issued in registry.newest_certificates if issued.kubernetes]:
         raise Refused(
             f"ClientCertAuth=off would lock out the clients that log in by certificate: {', '.join(names)}",
             "set ClientCertAuth=on, or revoke these clients first",
         )
+
     urls = state.endpoints or stack.settings.endpoints
     if not urls or state.restarts_on_new_instances:  # The restore checks the users in its snapshot.
         return ""
@@ -134,6 +142,7 @@ def check_logins_without_client_cert_auth(stack: ManagedStack, state: State) -> 
         clients
     ):
         raise Refused.from_problem(problem)
+
     if stack.settings.client_cert_auth or not any(probe.certificate_names_user for probe in clients):
         return ""
     text = "with ClientCertAuth=off, no client can log in to a new member by certificate"
@@ -148,6 +157,7 @@ def _find_obstacles(
         *decisions.find_join_obstacles(_summarize_settings(stack.settings), members, probes),
         _find_name_conflict(stack.settings, members),
     ]
+
     if view.version and (new := _predict_new_etcd(stack, view.version)):
         obstacles.append(_find_version_obstacle(stack, new, view, probes))
         user_configuration = collect_user_configuration(stack.settings)
@@ -181,6 +191,7 @@ def _predict_new_etcd(stack: ManagedStack, cluster_version: str) -> join_version
         source = choose_etcd_source(settings, cluster_version)
     except InvalidRequest:
         return None
+
     version = source.version
     install_method = RENDERERS[settings.dialect].install_method
     if not (source.release or source.image) and install_method == "archive":
@@ -204,6 +215,7 @@ def _find_version_obstacle(
         if releases.is_3_4(view.version) and any(map(releases.is_newer_than_3_4, versions)):
             remedy = "bring all members to one minor version, or disable authentication until they have one"
         return Problem("client", text, remedy)
+
     if text := join_version.describe_unrequested_change(new, view.version):
         remedy = _describe_matching_parameter(stack, view.version)
         if RENDERERS[stack.settings.dialect].install_method:

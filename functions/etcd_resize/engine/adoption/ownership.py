@@ -27,6 +27,7 @@ def check_existing_endpoints_are_other_voters(
     """
     if not (stack.settings.endpoints and state.members and previous):
         return
+
     before = parse_stored_settings(dict(previous.properties), previous.documents)
     verifier = ManagedStack(
         stack.services, stack.prefix, replace(stack.settings, endpoints=(), tls_settings=before.tls_settings)
@@ -36,11 +37,13 @@ def check_existing_endpoints_are_other_voters(
             with suppress(Retryable):  # Endpoints of another cluster raise Refused.
                 verifier.connect_to_endpoints((*state.endpoints, *stack.settings.endpoints)).view()
         return
+
     try:
         view = verifier.connect_to_endpoints(state.endpoints).view()
     except Retryable as reason:
         text = f"the stack owns its cluster, and cannot verify ExistingEndpoints: {reason.problem.text}"
         raise Refused(text, _CLEAR_REMEDY) from reason
+
     other_urls = [
         url for voter in view.voters if not voter.hosts & state.addresses for url in voter.client_urls
     ]

@@ -224,14 +224,17 @@ def ensure_state_exists_before_deletion(stack: ManagedStack, request: Request) -
     if not version:
         state = _rebuild_state(stack, request, _parse_listed_members(request))
         version = services.state_store.write_state(request.prefix, state, version)
+
     if _is_deletion_accepted(state, request):
         return  # Lambda is repeating the event.
+
     # The names must survive a refusal. A rebuilt state lacks them, and the update from release 0.2 has released them.
     guarded = replace(state, dns_names=state.dns_names or _parse_dns_names(request), dns_names_released=False)
     # The members may have accepted writes since the final snapshot of an earlier deletion.
     guarded = replace(guarded, deleting=False, deletion_verdict=None)
     if guarded != state:
         services.state_store.write_state(request.prefix, guarded, version)
+
     if state.members:
         stack.check_snapshot_prerequisites_exist()
 

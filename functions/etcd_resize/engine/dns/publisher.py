@@ -109,10 +109,12 @@ class DnsPublisher:
         self._is_move = self._request.action == "Update" and (
             depends_on_new_names or (state.lock.attempt > 1 and self._is_update_of_domain_or_zone())
         )
+
         if depends_on_new_names:
             self._publish_new_names()
             # After members have left, a rollback may be unable to bring them back.
             self._must_finish = state.addresses <= desired_addresses
+
         updated = dns.with_requested_names(
             state, self._requested, desired_addresses, self._stack.settings.domain
         )
@@ -187,9 +189,11 @@ class DnsPublisher:
         self._reconcile_records(
             step.remaining, timeout=RETRY_TIMEOUT_SECONDS if self._must_withdraw else 0.0, rewrite=True
         )
+
         is_managed = any(member.address in step.leaving for member in self._stack.state.dns_names)
         self._withdrawal = self._last_change if is_managed and not self._error else None
         self._publication = replace(self._publication, withdrawn=self._publication.withdrawn | step.leaving)
+
         # In a domain that Route 53 has always refused, there is nothing to withdraw.
         may_be_listed = self._listed_addresses is None or not step.leaving.isdisjoint(self._listed_addresses)
         is_zone_deleted = get_error_code(self._error) == ZONE_NOT_FOUND_CODE
@@ -210,8 +214,10 @@ class DnsPublisher:
                 self._reconcile_records(addresses, timeout=RETRY_TIMEOUT_SECONDS)
         else:
             self._reconcile_records(state.addresses, timeout=0.0, is_guess=True)
+
         if self._must_finish:
             self._refuse_if_unpublished()
+
         names = tuple(
             member
             for member in state.dns_names
@@ -263,6 +269,7 @@ class DnsPublisher:
         if not members:
             return
         self._change_records(members, addresses, timeout=timeout, rewrite=rewrite, is_guess=is_guess)
+
         store = self._stack.services.state_store
         prefix = self._stack.prefix
         outcome = PublicationRecord(self._error.problem.text if self._error else "")
@@ -291,6 +298,7 @@ class DnsPublisher:
             if self._clock.monotonic() >= deadline or get_error_code(error) == ZONE_NOT_FOUND_CODE:
                 break
             self._clock.sleep(POLL_INTERVAL_SECONDS)
+
         self._error = error
         self._publication = replace(self._publication, addresses=addresses, has_failed=bool(error))
 
@@ -303,10 +311,12 @@ class DnsPublisher:
         except Refused as error:
             self._listed_addresses = None
             return error
+
         self._listed_addresses = {value for record in existing for value in get_record_values(record)}
         names = {get_record_key(record)[0] for record in existing if record["Type"] == "A"}
         if self._initial_names is None:
             self._initial_names = names
+
         staying_names = [desired.name for desired in self._properties.members] if self._properties else []
         changes = dns.plan_record_changes(
             members, existing, addresses, staying_names, tls=self._stack.settings.tls_settings is not None
@@ -314,12 +324,14 @@ class DnsPublisher:
         upserts = (*changes.missing, *changes.wrong, *(changes.correct if rewrite else ()))
         if not (upserts or changes.obsolete):
             return None
+
         # The first records of a new domain lead to a requested member, which may never have joined.
         is_placeholder = members[0].domain not in self._initial_names and addresses.isdisjoint(
             self._listed_addresses
         )
         if is_guess and members[0].domain in names and not is_placeholder:
             return Refused("no quorum has answered, so the voters are unknown", RETRY_LATER_REMEDY)
+
         self._stack.lock.check_held()  # Route 53 can take seconds to list the records.
         try:
             change_id = self._zone.change_records(upserts, changes.obsolete)
@@ -356,6 +368,7 @@ class DnsPublisher:
                 reason = f"Route 53 has not withdrawn the leaving members' addresses after {waited:.0f} s"
                 return Refuse(reason, RETRY_LATER_REMEDY)
             withdrawal.in_sync_at = now
+
         seconds = dns.CLIENT_CACHE_SECONDS if self._stack.settings.stabilization_seconds else 0
         if now < withdrawal.in_sync_at + seconds:
             reason = f"clients may have cached the leaving members' addresses for up to {seconds} s"
@@ -396,6 +409,7 @@ class DnsPublisher:
         were_unresolvable = self._stack.state.dns_names_unresolvable
         # A new zone hides the old one while it is still empty, so clients may have caused a miss of every name.
         cached_rounds = math.ceil(dns.NEGATIVE_TTL_SECONDS / POLL_INTERVAL_SECONDS) if self._is_move else 0
+
         for number in range(cached_rounds + LOOKUP_ROUNDS if names else 0):
             self._clock.sleep(POLL_INTERVAL_SECONDS if number else 0.0)
             try:
@@ -421,6 +435,7 @@ class DnsPublisher:
             return names if self._is_move_served else []
         if self._initial_names is None and self._is_domain_established:
             return [domain]
+
         # An earlier attempt of this event may have written the records only moments ago.
         is_first_update_attempt = self._request.action == "Update" and state.lock.attempt == 1
         old_names = [name for name in names if name in (self._initial_names or ())]

@@ -93,6 +93,7 @@ class MemberDataClient:
         upload = self._request_upload_and_wait(member, name, [url for _, url in parts])
         if upload.parts:
             return UploadedDatabase([uri for uri, _ in parts[: upload.parts]], upload.md5)
+
         text = f"{member.identity.name} cannot upload its data: {upload.problem}"
         if upload.is_too_large:
             raise Refused(text, TIME_LIMIT_REMEDY)

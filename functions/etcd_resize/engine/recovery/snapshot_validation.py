@@ -90,6 +90,7 @@ class RestoreSources:
         bucket has a record of every member that was ever added.
         """
         snapshot, lease_summary = self.validate_own_snapshot_and_revoke_leases(uri)
+
         cluster = self.settings.cluster
         members = [text.rpartition("@") for text in snapshot.members]
         # etcd 3.5.16, for example, stores a member that has joined without its name, so each possible name is tried.
@@ -99,6 +100,7 @@ class RestoreSources:
             for stored_name, _, host in members
             for name in ([stored_name] if stored_name else own_names)
         )
+
         if not any(map(self.services.state_store.read_member_record, identities)):
             names = ", ".join(name or host for name, _, host in members)
             raise Refused(

@@ -67,6 +67,7 @@ def add_published_etcd_releases(
     """
     if not _should_look_up_etcd_releases(settings, record, version):
         return record
+
     # The cached lookup hides a failure, which a new cluster must report.
     look_up = services.find_published_releases if version else services.fetch_newer_releases
     try:
@@ -99,6 +100,7 @@ def mirror_etcd_and_iter_download_urls(
         + b"\n"
         + userdata.decode_user_data_and_strip_comments(settings.base_user_data)
     )
+
     if spec.release and not settings.release:
         yield mirror_and_presign_etcd_archive(
             services, settings.cluster, spec.release, image.architecture

@@ -40,6 +40,7 @@ def get_current_replacement_markers(
         return ReplacementMarkers()
     if stored and stored.markers.current:
         return stored.markers
+
     previous_requests = parse_replacement_markers(
         dict(stored.properties).get("Replacements", "") if stored else ""
     )
@@ -112,6 +113,7 @@ def _read_replacement_markers_from_stacks(services: Services, request: Request) 
         if is_nested_stack(request.stack_id, stack)
         and (number := MEMBER_STACK_NAME_PATTERN.search(parse_stack_name(stack)))
     ]
+
     # Deleted stacks are skipped, because EC2 lists their instances for another hour.
     return {
         number: stack.parameters.get(MARKER_PARAMETER, "blue")

@@ -47,6 +47,7 @@ def check_running_cluster(
     replaces_members = record.markers.current != record.previous_markers.current
     changes_members = replaces_members or settings.size != len(state.members)
     becomes_standalone = had_existing_endpoints and not settings.endpoints
+
     with existing_cluster.add_join_obstacles_to_refusal(stack, state):
         view = _run_preflight_check(
             stack,
@@ -56,6 +57,7 @@ def check_running_cluster(
             becomes_standalone=becomes_standalone,
             replaces_members=replaces_members,
         )
+
     existing_cluster.check_upgrade_keeps_login(stack, state, view)
     return view, [
         ownership.format_disowned_cluster_warning(stack, state, view),
@@ -77,6 +79,7 @@ def _check_upgrade_keeps_v2_api(
     may_upgrade = changes_members or selects_other_etcd
     if not v2_api.is_supported_by(view.version) or not may_upgrade:
         return ""
+
     new_version = choose_etcd_source(
         with_published_etcd_releases(settings, record.published_releases), view.version
     ).version
@@ -85,12 +88,14 @@ def _check_upgrade_keeps_v2_api(
         or settings.size > len(state.members)
         or replaces_all_members(record, settings.size)
     )
+
     try:
         serving_members = stack.connect(state).examine(view.cluster_id, "", "").v2_member_names
     except Retryable as reason:
         if loses_v2_api:
             raise Refused.from_problem(reason.problem) from reason
         return ""
+
     if serving_members and loses_v2_api:
         raise v2_api.build_upgrade_error(serving_members)
     return v2_api.build_v2_api_loss_warning(

@@ -35,6 +35,7 @@ def check_staying_members(
     previous_size = int(dict(record.previous_properties).get("ClusterSize", size))
     if size == previous_size:
         return None
+
     members = _list_current_members(stack, state)
     serving_hosts = {host for member in view.members if member.health.serving for host in member.hosts}
     suspects = [
@@ -44,6 +45,7 @@ def check_staying_members(
     ]
     if not suspects:
         return None
+
     report = replace(
         assess_view(view).report,
         managed=tuple(
@@ -100,6 +102,7 @@ def _fetch_figures(
     except EtcdResizeError as reason:
         logger.warning("cannot check whether the unhealthy members are down: %s", reason)
         return {}
+
     return {
         desired.name: collect_figures(
             MemberEvidence(desired.name, health=member.health, status=statuses[desired.identity])
@@ -113,6 +116,7 @@ def _may_be_replaced(stack: ManagedStack, record: StoredSettings, index: int) ->
     """Return whether the update may replace the member with this index. An unknown answer counts as yes."""
     if not record.markers.current or record.markers.current[index] != record.previous_markers.current[index]:
         return True
+
     # Another subnet also replaces a member, and the settings do not have the subnets.
     try:
         description = _describe_updating_stack(stack, record.stack_id)
@@ -123,6 +127,7 @@ def _may_be_replaced(stack: ManagedStack, record: StoredSettings, index: int) ->
     except EtcdResizeError as reason:
         logger.warning("cannot check whether member %d moves to another subnet: %s", index + 1, reason)
         return True
+
     if description.status != StackStatus.UPDATE_IN_PROGRESS or not nested:
         return True
     subnet_ids = [subnet.strip() for subnet in subnets.split(",")]

@@ -42,6 +42,7 @@ def load_current_and_previous_user_data(
         if previous
         else {}
     )
+
     if uri and uri not in stored:
         try:
             document = base_user_data.decode_document(_read_base_user_data(services, uri))

@@ -47,6 +47,7 @@ def check_zone_move(stack: ManagedStack, state: State) -> str:
     keeps_domain = domain and normalize_name(before.get("Domain", "")) == domain
     if not (state.members and keeps_domain) or target_id in {"", before.get("HostedZoneId")}:
         return ""
+
     try:
         move = retry_until_permitted(
             stack.services,
@@ -56,6 +57,7 @@ def check_zone_move(stack: ManagedStack, state: State) -> str:
         # Route 53 itself refuses a domain outside the zone, when the names are published.
         if move.is_proven_by_association or not move.target.contains(domain):
             return ""
+
         problem = hosted_zone_move.find_competing_zone_problem(move)
         if move.old_zone_id and not problem:
             problem = _probe_target_zone(stack.services, move, min(state.addresses))
@@ -75,6 +77,7 @@ def check_zone_move(stack: ManagedStack, state: State) -> str:
             f"it is unknown whether the VPC uses the zone {target_id} ({reason.problem.text}),"
             f" so check that {domain} still resolves there"
         )
+
     if problem and move.old_zone_id:
         raise Refused.from_problem(problem)
     return str(problem or hosted_zone_move.format_association_warning(move))
@@ -90,10 +93,12 @@ def _observe_move(stack: ManagedStack, state: State, previous_id: str, target_id
     domain = stack.settings.domain
     if not (vpc := services.stacks.describe(stack_id).parameters.get("VpcId")):
         raise Refused("the stack has no parameter VpcId", remedy="")
+
     vpc_zones = tuple(services.list_vpc_zones(vpc, stack_id.split(":")[3]))
     move = ZoneMove(
         domain, ZoneSummary(target_id, services.open_hosted_zone(target_id).read_name()), vpc_zones
     )
+
     # The stored state does not name the zone of members from release 0.4 or earlier.
     old_ids = [
         previous_id,
@@ -106,6 +111,7 @@ def _observe_move(stack: ManagedStack, state: State, previous_id: str, target_id
         return move
     if previous_id or old_id == target_id:  # The stack cannot delete its zone while the names are in it.
         return replace(move, old_zone_id=old_id)
+
     members = [MemberNames(old_id, domain, managed.name, "", "") for managed in state.members]
     foreign_names = hosted_zone_move.list_foreign_names(
         records, [*members, *state.dns_names], tls=stack.settings.tls_settings is not None
