@@ -410,7 +410,8 @@ class StackChanger:
         with outages.retry_each_call():
             self._set_termination_protection(pending_stack)
         updated_stack = outages.read_through_outage(lambda: get_cluster_stack(self.account, pending_stack.id))
-        if (warnings := updated_stack.outputs.get("Warnings", "none")) != "none":
+        warnings = updated_stack.outputs.get("Warnings", "none")
+        if warnings != "none":
             self.echo(f"Warning: {warnings}")
         self._print_samconfig_note(updated_stack, drift, template)
         return updated_stack
@@ -438,11 +439,12 @@ class StackChanger:
                 if isinstance(error, ClientError)
                 else ClientError(error.last_response, "DescribeChangeSet")
             )
-            if (
+            is_concurrent_change = (
                 get_error_code(refusal) in OBSOLETE_CHANGE_SET_CODES
                 or parse_busy_stack_status(refusal).is_changing
                 or STACK_EXISTS_MESSAGE in str(refusal)
-            ):
+            )
+            if is_concurrent_change:
                 raise CommandError(
                     f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
                 ) from error
@@ -450,8 +452,12 @@ class StackChanger:
 
     def _print_samconfig_note(self, stack: Stack, drift: Drift, template: Mapping[str, Any]) -> None:
         """Say how the samconfig file differs from the stack, if ``deploy`` has neither applied it nor warned of it."""
-        if not (self.command_line and self.command_line.subcommand == "deploy" and "TemplateURL" in template):
+        if not self.command_line:
             return
+        deploys_template = self.command_line.subcommand == "deploy" and "TemplateURL" in template
+        if not deploys_template:
+            return
+
         options = self.command_line.global_options
         if not (options.chooses_environment or any(self._describe_samconfig_drift(drift))):
             print_samconfig_note(stack, options, self.account.region)
@@ -519,7 +525,10 @@ class StackChanger:
         protection = "on" if stack and stack.has_termination_protection else "off"
         if self.termination_protection not in {None, protection}:
             yield f"termination protection: {protection} → {self.termination_protection}"
-        if stack and "TemplateURL" in request and (change := find_release_change(self.account, stack)):
+
+        if not stack or "TemplateURL" not in request:
+            return
+        if change := find_release_change(self.account, stack):
             yield f"release, with the code of the functions and their layers: {' → '.join(change)}"
 
     def _fetch_absent_members(self, stack: Stack, requested: Mapping[str, str]) -> list[str]:

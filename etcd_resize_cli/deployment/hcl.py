@@ -7,8 +7,10 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-MANAGED_BY_PARAMETER, MANAGED_BY_TERRAFORM = "ManagedBy", "terraform"
-"""The name and the value of the parameter that marks a stack as managed by Terraform."""
+MANAGED_BY_PARAMETER = "ManagedBy"
+"""The name of the parameter that says which tool manages a stack."""
+MANAGED_BY_TERRAFORM = "terraform"
+"""The value of that parameter that marks a stack as managed by Terraform."""
 TERRAFORM_DELETE_WARNING = (
     "Terraform manages this stack, and its next apply will create an empty cluster. Use terraform destroy."
 )

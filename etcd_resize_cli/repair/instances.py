@@ -139,7 +139,8 @@ class InstanceControl:
 
     def wait_for_terminations(self) -> list[MemberInstance]:
         """Wait for the instances that are shutting down, and return those that EC2 has not terminated in time."""
-        if not (instances := members.list_terminating_instances(self._account, self._stack)):
+        instances = members.list_terminating_instances(self._account, self._stack)
+        if not instances:
             return []
         failed_zones = self._list_failed_zones()
         timeout = max(fencing.choose_stop_timeout(instance, failed_zones) for instance in instances)
@@ -156,13 +157,17 @@ class InstanceControl:
         self, verb: str, instance: MemberInstance, failed_zones: Collection[str], *, may_retry: bool
     ) -> bool:
         """Stop or start an instance, and return False if EC2 is unable to. Raise any other error, like a denial."""
-        while code := self._change_power(verb, instance, failed_zones):
+        while True:
+            code = self._change_power(verb, instance, failed_zones)
+            if not code:
+                return True
+
             is_futile = instance.zone in failed_zones or code == power_failures.TIMEOUT_CODE
-            if is_futile or not may_retry or not self._has_time_to_retry():
+            is_retryable = may_retry and not is_futile
+            if not (is_retryable and self._has_time_to_retry()):
                 self._console.print(f"EC2 cannot {verb} {instance.label} in {instance.zone}: {code}.")
                 return False
             time.sleep(RETRY_PAUSE_SECONDS)
-        return True
 
     def _has_time_to_retry(self) -> bool:
         """Return whether a failed call may be repeated. All instances share the time, because etcd is down."""

@@ -245,11 +245,8 @@ class StackOperations:
         the rollback, or if the stack still accepts no update.
         """
         stack = self.stack
-        if (
-            needs_update
-            and stack.status.way_out == WayOut.ROLL_BACK
-            and not (stack.is_express or stack.root_id)
-        ):
+        needs_rollback = needs_update and stack.status.way_out == WayOut.ROLL_BACK
+        if needs_rollback and not (stack.is_express or stack.root_id):
             self._confirm_rollback(is_only_for_resources=is_only_for_resources)
             with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
                 rollback.start_rollback(self.account, stack, self.console)

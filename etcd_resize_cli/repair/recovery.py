@@ -150,12 +150,14 @@ class Recovery:
             return self._finish_without_loss(shown, is_unfinished=is_unfinished)
 
         has_no_data = preview is not None and not preview.sources
-        if has_no_data and not (is_unfinished or self._failed_sources):
+        is_first_attempt = not (is_unfinished or self._failed_sources)
+        if has_no_data and is_first_attempt:
             raise CommandError(NO_DATA_MESSAGE)
 
         # A preview can take minutes, and with --yes, no second look follows it.
         assessment = self._operations.assess_cluster()
-        if assessment.quorum == Quorum.PRESENT and not (is_unfinished or assessment.report.recovering):
+        is_recovering = is_unfinished or assessment.report.recovering
+        if assessment.quorum == Quorum.PRESENT and not is_recovering:
             raise CommandError(QUORUM_RETURNED_MESSAGE)
 
         summary = _get_certain_summary(preview)
@@ -322,7 +324,8 @@ class Recovery:
         preview = outlook.preview
         downtime = confirmation.describe_downtime(preview)
         given_up = {*self._give_up, *self._abandon}
-        has_losses = given_up and (outlook.function_terms is None or outlook.function_terms.lost)
+        may_lose_writes = outlook.function_terms is None or outlook.function_terms.lost
+        has_losses = given_up and may_lose_writes
 
         return [
             f"{self._name} goes back to this snapshot, and does not answer for {downtime}:",
@@ -348,7 +351,9 @@ class Recovery:
             # After a failed growth, the stored state has members that the stack does not.
             wanted = self._operations.stack.parameters.member_names
             lost_members = LostMembers(tuple(name for name in wanted if name in lost_members.names))
-        if lost_members and (obstacle := self._operations.explain_blocked_replacement(lost_members)):
+
+        obstacle = self._operations.explain_blocked_replacement(lost_members) if lost_members else ""
+        if obstacle:
             if lost_members.is_whole_cluster:
                 self._print_remaining_client_steps()
                 raise CommandError(f"the cluster is down until it has new members, but {obstacle}")

@@ -148,11 +148,9 @@ class _Revival:
         is_any_stopped = any(
             voter.instance and voter.instance.is_stopped for voter in self._assessment.voters
         )
-        if (
-            find_pending_start(self._assessment, given_up=self._given_up)
-            and not is_any_stopped
-            and self._wait_for_starts(self._find_start_of_majority)
-        ):
+        is_start_pending = bool(find_pending_start(self._assessment, given_up=self._given_up))
+        should_wait = is_start_pending and not is_any_stopped
+        if should_wait and self._wait_for_starts(self._find_start_of_majority):
             return True
         # This is the first stage of a recovery, which no lock may block.
         with open_gate(
@@ -177,18 +175,24 @@ class _Revival:
         ]
         quorum_size = compute_quorum_size(self._assessment.min_voter_count)
         timeout = QUORUM_TIMEOUT_SECONDS if self._booted_at else ELECTION_TIMEOUT_SECONDS
-        return len(voters) >= quorum_size and (
-            _wait_for_quorum(operations, voters, quorum_size, timeout)
-            or self._wait_for_starts(self._find_start_before_rebuild)
-        )
+        if len(voters) < quorum_size:
+            return False
+        if _wait_for_quorum(operations, voters, quorum_size, timeout):
+            return True
+        return self._wait_for_starts(self._find_start_before_rebuild)
 
     def _restart_silent_members(self, gate: Gate) -> None:
         """Restart the silent members, and assess the cluster after the last of them."""
         operations = self._operations
         is_confirmed = False
-        while ((assessment := self._assess_cluster()).quorum != Quorum.PRESENT or is_confirmed) and (
-            batch := plan_revival(assessment, self._list_excluded_addresses())
-        ):
+        while True:
+            assessment = self._assess_cluster()
+            if assessment.quorum == Quorum.PRESENT and not is_confirmed:
+                return
+            batch = plan_revival(assessment, self._list_excluded_addresses())
+            if not batch:
+                return
+
             if batch.warning and not is_confirmed:
                 self._confirm_restarts(batch.warning, assessment)
                 is_confirmed = True

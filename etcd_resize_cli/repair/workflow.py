@@ -68,14 +68,14 @@ class RepairOutcome:
 
         Names that fail for a reason outside the stack do not count, because no repair can change that.
         """
-        if not (situation := self.situation):
+        situation = self.situation
+        if not situation:
             return False
-        has_failed_renewal = (
-            situation.report.select_problems("new-clients") and situation.report.misnamed_members
-        )
-        return situation.has_healthy_cluster and not (
-            has_failed_renewal or situation.report.select_problems("revocation")
-        )
+
+        report = situation.report
+        has_failed_renewal = report.select_problems("new-clients") and report.misnamed_members
+        has_certificate_problem = has_failed_renewal or report.select_problems("revocation")
+        return situation.has_healthy_cluster and not has_certificate_problem
 
 
 class RepairWorkflow:
@@ -110,7 +110,8 @@ class RepairWorkflow:
         )
         if diagnosis.permanent_loss:
             return RepairOutcome(None, self._has_acted)
-        if find_dead_end(situation := operations.observe_cluster()):
+        situation = operations.observe_cluster()
+        if find_dead_end(situation):
             return RepairOutcome(situation, self._has_acted)
         if isolations := isolation.plan_isolation(operations, situation, self._give_up):
             # What follows depends on the user's view of the saved data, so it needs another run.
@@ -130,7 +131,8 @@ class RepairWorkflow:
             self._plan_cluster_repairs(situation), self._replan_cluster_repairs
         )
         health = operations.fetch_health_report()
-        if is_recovering := _needs_recovery(health):
+        is_recovering = _needs_recovery(health)
+        if is_recovering:
             # The data of another cluster can have the highest revision. It has been saved.
             split = (
                 entry.member for entry in health.divergences or () if entry.kind == "split" and entry.snapshot
@@ -148,7 +150,8 @@ class RepairWorkflow:
                 operations.account, operations.stack, operations.console
             )
         situation = operations.observe_cluster()
-        if is_recovering and (repairs := self._plan_cluster_repairs(situation)):
+        repairs = self._plan_cluster_repairs(situation) if is_recovering else []
+        if repairs:
             confirmed_repairs = self._confirm_and_perform(repairs, self._replan_cluster_repairs)
             situation = operations.observe_cluster()
         if confirmed_repairs and situation.dns_changes.obsolete:
@@ -166,7 +169,8 @@ class RepairWorkflow:
         inventory = operations.take_inventory()
         if parameter := inventory.deleted_image_parameter:
             yield f"- {parameter.problem}"
-        if not (prerequisites := _describe_resource_repairs(inventory)):
+        prerequisites = _describe_resource_repairs(inventory)
+        if not prerequisites:
             diagnosis = operations.diagnose_stored_state()
             prerequisites = _describe_repairs(diagnosis.repairs, diagnosis.permanent_loss)
         if prerequisites:
@@ -206,7 +210,10 @@ class RepairWorkflow:
             yield "- finish the interrupted repair or restore"
         elif _needs_recovery(situation.report):
             done = list_abandoned_addresses(operations)
-            while batch := plan_revival(situation.assessment, done):
+            while True:
+                batch = plan_revival(situation.assessment, done)
+                if not batch:
+                    break
                 condition = (
                     " after a confirmation, because it may still serve clients" if batch.warning else ""
                 )
@@ -342,7 +349,8 @@ class RepairWorkflow:
 
     def _retry_failed_renewal(self, situation: Situation) -> Situation:
         """Retry the renewal of the certificates if it has failed, and return the situation afterwards."""
-        if not (retries := self._operations.plan_certificate_renewal_retry(situation)):
+        retries = self._operations.plan_certificate_renewal_retry(situation)
+        if not retries:
             return situation
         self._confirm_and_perform(
             retries,
@@ -394,7 +402,9 @@ class RepairWorkflow:
 
 def _needs_recovery(report: HealthReport) -> bool:
     """Return whether the quorum is lost or unknown, or an earlier recovery has not finished."""
-    return report.recovering or (bool(report.state) and assess_cluster(report).quorum != Quorum.PRESENT)
+    if report.recovering:
+        return True
+    return bool(report.state) and assess_cluster(report).quorum != Quorum.PRESENT
 
 
 def _get_resource_terms(inventory: Inventory) -> Terms:

@@ -69,7 +69,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     verdict = judge_cluster(
         dataclasses.replace(situation, options=read_global_options(arguments).format_target())
     )
-    if outcome.is_complete and verdict.is_healthy and not outcome.has_acted:
+    is_intact = outcome.is_complete and verdict.is_healthy
+    if is_intact and not outcome.has_acted:
         print(f"{name}: there is nothing to repair.")
     print(summary.format_health_headline(name, verdict))
     print_problems_and_advice(account, name, verdict)

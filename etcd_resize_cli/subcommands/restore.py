@@ -106,10 +106,10 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         warn_about_ignored_stack_options(arguments, "a restore keeps the settings of an existing stack")
         operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
         # The functions of release 0.8 would advise the newest snapshot, which may be that of an empty old host.
-        if stack.parameters.existing_endpoints and (
-            finding := find_disowned_cluster(operations.observe_cluster())
-        ):
-            raise CommandError(f"{finding.text}. Run etcd-resize status, which prints the way out")
+        if stack.parameters.existing_endpoints:
+            finding = find_disowned_cluster(operations.observe_cluster())
+            if finding:
+                raise CommandError(f"{finding.text}. Run etcd-resize status, which prints the way out")
         recovery = Recovery(
             operations,
             leases=arguments.leases or LEASES_AUTO,
@@ -171,7 +171,10 @@ def _replace_lost_members(recovery: Recovery, lost_members: LostMembers) -> None
 
 def _print_undo_command(before: dict[str, int] | None, after: dict[str, int] | None) -> None:
     """Print the command that restores the last snapshot, but only if this restore is known to have taken one."""
-    if before is not None and after and (taken := after.keys() - before.keys()):
+    if before is None or not after:
+        return
+
+    if taken := after.keys() - before.keys():
         newest = choose_snapshot_for_undo({uri: after[uri] for uri in taken})
         print(f"To undo this restore later, run:\n  etcd-resize restore {format_command(newest)}")
 
@@ -188,7 +191,8 @@ def _parse_prefix_arguments(arguments: argparse.Namespace) -> bytes:
             f"--prefix restores only keys, and changes neither leases nor the stack: leave out {' '.join(unexpected)}"
         )
     bucket, key = parse_s3_uri(arguments.snapshot)
-    if not (arguments.snapshot.startswith("s3://") and bucket and key) or key.endswith("/"):
+    has_bucket_and_key = arguments.snapshot.startswith("s3://") and bucket and key
+    if not has_bucket_and_key or key.endswith("/"):
         raise CommandError(
             "--prefix needs the URI of one snapshot, as etcd-resize snapshot --list prints them"
         )

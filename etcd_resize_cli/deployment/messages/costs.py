@@ -52,10 +52,14 @@ SIZE_PRICE_FACTORS = {
     "xlarge": 2,
 }
 """The price of each size as a multiple of ``large``. ``2xlarge`` costs twice as much as ``xlarge``, and so on."""
-VOLUME_GB_PRICE, S3_GB_PRICE = 0.08, 0.023
-"""The monthly price of a gigabyte on a gp3 volume, and in S3."""
-KMS_KEY_PRICE, HOSTED_ZONE_PRICE = 1.00, 0.50
-"""The monthly price of a KMS key, and of a hosted zone."""
+VOLUME_GB_PRICE = 0.08
+"""The monthly price of a gigabyte on a gp3 volume."""
+S3_GB_PRICE = 0.023
+"""The monthly price of a gigabyte in S3."""
+HOSTED_ZONE_PRICE = 0.50
+"""The monthly price of a hosted zone."""
+KMS_KEY_PRICE = 1.00
+"""The monthly price of a KMS key."""
 KMS_ROTATION_PRICE = 1.00
 """The amount that each of the first two yearly rotations adds to the monthly price of a KMS key."""
 PUBLIC_IPV4_PRICE = 0.005 * HOURS_PER_MONTH
@@ -68,28 +72,39 @@ UPLOAD_REQUESTS_PER_GB = 1024 / 8 + 2
 """The requests in a multipart upload of 1 GB: one per part of 8 MiB, one to start it and one to complete it."""
 NONCURRENT_VERSION_DAYS = 7
 """The number of days for which S3 keeps an expired snapshot as a noncurrent version."""
-METRIC_PRICE, ALARM_PRICE, DASHBOARD_PRICE = 0.30, 0.10, 3.00
-"""The monthly price of a custom metric, of each metric that an alarm watches, and of a dashboard."""
+METRIC_PRICE = 0.30
+"""The monthly price of a custom metric."""
+ALARM_PRICE = 0.10
+"""The monthly price of each metric that an alarm watches."""
+DASHBOARD_PRICE = 3.00
+"""The monthly price of a dashboard."""
 LAMBDA_GB_SECOND_PRICE = 0.0000133334
 """The price of a gigabyte-second of Lambda on arm64. An invocation costs as much as 0.015 gigabyte-seconds."""
-S3_GET_PRICE, S3_PUT_PRICE, S3_LIST_PRICE, KMS_DECRYPT_PRICE = (
-    0.0004 / 1000,
-    0.005 / 1000,
-    0.005 / 1000,
-    0.03 / 10_000,
-)
-"""The price of one request: S3's GetObject, PutObject and ListObjectsV2, and KMS's Decrypt."""
+S3_GET_PRICE = 0.0004 / 1000
+"""The price of one GetObject request to S3."""
+S3_PUT_PRICE = 0.005 / 1000
+"""The price of one PutObject request to S3."""
+S3_LIST_PRICE = 0.005 / 1000
+"""The price of one ListObjectsV2 request to S3."""
+KMS_DECRYPT_PRICE = 0.03 / 10_000
+"""The price of one Decrypt request to KMS."""
 LOG_BYTE_PRICE = 0.50 / 10**9
 """The price of ingesting one byte into CloudWatch Logs."""
 
-GETS_PER_REPORT, LISTS_PER_REPORT, DECRYPTS_PER_REPORT = 9, 1, 2
-"""The number of requests of each type that one health report makes. A test verifies these numbers."""
+GETS_PER_REPORT = 9
+"""The number of GetObject requests that one health report makes. A test verifies it."""
+LISTS_PER_REPORT = 1
+"""The number of ListObjectsV2 requests that one health report makes. A test verifies it."""
+DECRYPTS_PER_REPORT = 2
+"""The number of Decrypt requests that one health report makes. A test verifies it."""
 REPORT_BILLED_SECONDS = 1.0
 """The maximum duration that Lambda bills for one health report."""
 CHECK_GIGABYTE_SECONDS = 180.0
 """The maximum that Lambda bills for checking a snapshot of 1 GB. With less memory, the check takes longer."""
-LOG_BYTES_PER_REPORT, LOG_BYTES_PER_MEMBER = 2100, 900
-"""The maximum number of bytes that one health report logs, and that each member adds. A test verifies both."""
+LOG_BYTES_PER_REPORT = 2100
+"""The maximum number of bytes that one health report logs, apart from its members. A test verifies it."""
+LOG_BYTES_PER_MEMBER = 900
+"""The maximum number of bytes that each member adds to the log of a health report. A test verifies it."""
 
 Template: TypeAlias = Mapping[str, Any]
 CostItem: TypeAlias = tuple[str, float]

@@ -50,7 +50,8 @@ def explain_cancelled_update(account: Account, stack: Stack, failures: list[Stac
     with denials.skip_on_error("read the log of the cancelled update"):
         operations = iter_operation_start_times_and_failures(account.client("cloudformation"), stack.id)
         # The function keeps running for a moment after the cancellation, so only the next operation ends the search.
-        started_at, ended_at = cancelled_at.timestamp(), float("inf")
+        started_at = cancelled_at.timestamp()
+        ended_at = float("inf")
         for start, _ in operations:
             if start <= cancelled_at:
                 started_at = start.timestamp()
