@@ -36,6 +36,7 @@ def check_release_0_6_boundary_allows_upload(account: Account, stack: Stack) -> 
             role and role.is_boundary_used_by_stack(stack) and role.revision < FIRST_REVISION_WITH_UPLOADS
         ):
             return
+
         template = fetch_processed_template(account, stack.id)
         if (
             not get_declared_role_revision(template)

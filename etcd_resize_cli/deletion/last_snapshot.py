@@ -162,11 +162,13 @@ def _add_instances_and_snapshots(
     """Add the evidence that the deletion of a cluster without a quorum needs."""
     if not stack.was_created:
         return replace(evidence, destroys_user_data=False)
+
     health = evidence.assessment.report
     try:
         instances = members.list_instances(account, stack, managed=health.managed)
     except (BotoCoreError, ClientError) as error:
         return replace(evidence, ec2_problem=format_aws_error(error))
+
     release = _read_release(account, stack)
     uris = _list_snapshot_candidates(account, stack, release)
     state = read_own_state(account, stack)
@@ -184,6 +186,7 @@ def _list_snapshot_candidates(account: Account, stack: Stack, release: tuple[int
     """Return the snapshots that the stack's function would consider, as far as they are known to exist."""
     if not (catalog := read_catalog(account, stack)):
         return []
+
     recovery = catalog.last_recovery or RecoveryRecord()
     if recovery.snapshot_uri and not snapshots.is_in_bucket(account, stack, recovery.snapshot_uri):
         # The function of release 0.12 looks for no other copy of this data. Earlier ones need no snapshot at all.
@@ -195,6 +198,7 @@ def _list_snapshot_candidates(account: Account, stack: Stack, release: tuple[int
             recovery = replace_expired_origin(recovery, catalog.uris)
         if recovery.snapshot_uri not in catalog.uris:
             recovery = replace(recovery, snapshot_uri="")
+
     return list_snapshot_candidates(catalog.uris, recovery)
 
 

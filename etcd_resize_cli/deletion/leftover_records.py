@@ -40,11 +40,13 @@ def delete_leftover_records(account: Account, stack: Stack, console: Console) ->
     domain = stack.outputs.get("Domain")
     if not (zone and domain):
         return False
+
     route53 = account.client("route53")
     try:
         existing = list_domain_records(route53, zone, domain)
         if not any("SetIdentifier" in record for record in existing):
             return False
+
         members = _find_own_members(account, stack, (zone, domain), existing)
         members = _exclude_members_with_instances(account.client("ec2"), members)
         if records := find_member_records(members, existing, tls=stack.parameters.has_tls):
@@ -57,6 +59,7 @@ def delete_leftover_records(account: Account, stack: Stack, console: Console) ->
             console.print(
                 f"The hosted zone {zone} may still have the members' records in {domain}: {format_aws_error(error)}"
             )
+
     return False
 
 
@@ -70,6 +73,7 @@ def _find_own_members(
     state = read_own_state(account, stack)
     stored = (*state.dns_names, *state.abandoned_dns_names) if state else ()
     own = [member for member in stored if member.place == place]
+
     unknown = {
         MemberNames(*place, name, marker, address)
         for record in existing
@@ -77,6 +81,7 @@ def _find_own_members(
         if record["Type"] == "A" and name.startswith(f"{stack.cluster_name}-")
         for address in get_record_values(record)
     } - set(own)
+
     # The events of an old stack take long to read, so the search ends as soon as it can.
     for identity in _iter_created_members(account.client("cloudformation"), stack) if unknown else ():
         own += (
@@ -84,6 +89,7 @@ def _find_own_members(
         )
         if not (unknown := unknown - set(own)):
             break
+
     return own
 
 

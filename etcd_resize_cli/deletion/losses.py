@@ -74,6 +74,7 @@ def _describe_newer_members(assessment: Assessment, saved_revision: int) -> Iter
                 f"Warning: {member.name} has newer data, up to revision {revision}. The saved data has revision"
                 f" {saved_revision}."
             )
+
     if unknown:
         yield _describe_unknown_data(join_names(unknown))
 
@@ -147,18 +148,21 @@ def _describe_threat_to_other_members(
                 " they have been removed with etcdctl member remove, that cluster may lose its quorum."
             )
         return
+
     own = [voter for voter in assessment.voters if voter.is_own]
     others = join_names([voter for voter in assessment.voters if not voter.is_own])
     if not (own and others):
         if assessment.report.has_quorum:
             yield from _describe_remaining_cluster(assessment)
         return
+
     if not assessment.report.has_quorum:
         cost = "may be left without a quorum for good, so that their cluster must be rebuilt"
     elif judge_stop(assessment, own).risk >= Risk.INTERRUPTION:
         cost = "will lose the quorum"
     else:
         cost = "will keep the quorum, but tolerate fewer failures"
+
     yield (
         f"Warning: a terminated member still counts as a voter. Unless {join_names(own)} can leave first, for example"
         f" with etcdctl member remove, the other members ({others}) {cost}."

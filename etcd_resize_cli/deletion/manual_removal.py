@@ -34,13 +34,16 @@ def build_removal_step(
         return None
     if not assessment.report.members:
         return _build_step_without_member_list(stack, state, instances)
+
     others = [voter for voter in assessment.voters if not voter.is_own]
     if not (departure and departure.leaving and others):
         return None
+
     if departure.is_safe:
         endpoints = _select_endpoints(voter.reported.endpoint for voter in others if voter.is_serving)
         removals = (format_command("etcdctl", "member", "remove", member.id) for member in departure.leaving)
         return f"{_INSTRUCTION}. {_RETRY_ADVICE}:", [endpoints, *removals]
+
     if assessment.quorum == Quorum.LOST and not any(instance.is_stopped for instance in instances):
         return None
     return _build_step_without_member_list(stack, state, instances)
@@ -54,11 +57,13 @@ def _build_step_without_member_list(
     # The members whose instances are gone leave first, which makes the quorum smaller without taking a vote from it.
     if not (addresses := sorted(sorted(state.addresses) if state else alive, key=alive.__contains__)):
         return None
+
     others = (
         select_remote_urls(state.external_endpoints if state else ())
         or stack.parameters.existing_endpoints.replace(",", " ").split()
     )
     own = [build_client_url(address, tls=stack.parameters.has_tls) for address in alive]
+
     text = (
         f"{_INSTRUCTION}, unless the list shows no other members, or the cluster has lost its quorum for good. Unless"
         " a majority of the other members is healthy, first repair or remove the unhealthy ones. Leave out an address"

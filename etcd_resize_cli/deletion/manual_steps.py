@@ -67,30 +67,36 @@ def describe_how_to_save_data(
     """
     force_command = format_actions([Subcommand(("delete", "--without-snapshot"))], options)
     cost = f" {COST_OF_REMAINING_VOTERS}" if stack.parameters.existing_endpoints else ""
+
     with denials.skip_on_error("list the commands that save the data", CommandError):
         instances = list_remaining_instances(account, stack)
         state = read_own_state(account, stack) if instances or stack.parameters.existing_endpoints else None
         removal = build_removal_step(stack, forecast, state, instances)
         if not (instances or removal):
             return f"The stack has no instance left.{cost} To delete the stack, run {force_command}"
+
         # An instance that has left the cluster, or that a recovery has abandoned, has outdated data.
         addresses = {managed.identity.address for managed in find_current_members(state)} if state else set()
         voters = [instance for instance in instances if instance.address in addresses] or instances
         bucket = _find_bucket(account, stack)
+
         preparation = list(_list_steps_to_prepare(account, stack, voters, bucket, options))
         saving = list(_list_steps_to_save_data(account, stack, voters, bucket, options))
         deletion = f"Delete the stack.{cost} All writes that no snapshot has are lost:", [force_command]
+
         if not removal:
             introduction = f"To save the data, stop the clients, and follow these steps {_RULES_FOR_STEPS}"
             is_shared = not stack.parameters.existing_endpoints and had_foreign_voters(account, stack, state)
             introduction += _ADVICE_BY_FOREIGN_VOTERS[is_shared]
             return _format_steps(introduction, [*preparation, *saving, deletion])
+
         introduction = f"To leave the cluster by hand, follow these steps {_RULES_FOR_STEPS}"
         if optional := " and ".join(
             f"step {number}" for number, _ in enumerate(saving, len(preparation) + 1)
         ):
             introduction += f" If you need no snapshot, skip {optional}, but no other."
         return _format_steps(introduction, [*preparation, *saving, removal, deletion])
+
     return f"Follow {FAILED_DELETION_PAGE} to save the data.{cost} Then run {force_command}"
 
 
@@ -151,6 +157,7 @@ def _list_steps_to_save_data(
     key_error = find_key_error(account, stack, bucket)
     upload_options = ("--sse", "AES256") if key_error else ()
     commands = _SnapshotCommands(folder, options, stack.parameters.has_tls, time.time(), upload_options)
+
     if key_error:
         yield (
             (
@@ -160,6 +167,7 @@ def _list_steps_to_save_data(
             ),
             [],
         )
+
     divergences = read_divergences(account, stack) or ()
     unsaved_ids = {entry.instance for entry in divergences if not entry.snapshot}
     if diverged := [voter for voter in voters if voter.id in unsaved_ids]:
@@ -170,6 +178,7 @@ def _list_steps_to_save_data(
             ),
             commands.save_each_member(diverged, snapshot_names.format_split_name_prefix(commands.now)),
         )
+
     if intact := [voter for voter in voters if all(entry.instance != voter.id for entry in divergences)]:
         intact.sort(key=lambda voter: (voter.is_stopped, voter.member))
         may_be_booting = any(

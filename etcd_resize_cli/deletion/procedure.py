@@ -173,6 +173,7 @@ class _Deletion:
         """Return the forecast, which is followed only if the failed deletion has left functions that would succeed."""
         account = self._account
         stack = self._stack
+
         forecast = DeletionForecast()
         remaining = last_snapshot.list_remaining_resources(account, stack)
         # The function of release 0.10 takes no second snapshot after it has accepted a deletion.
@@ -184,6 +185,7 @@ class _Deletion:
                 self._require_no_refusal(forecast)
             if (forecast.health.has_quorum or forecast.health.state == UNAVAILABLE) and not forecast.obstacle:
                 return forecast
+
         if not self._force:
             self._require_saved_data(forecast)
             if (
@@ -194,6 +196,7 @@ class _Deletion:
                 self._refuse(
                     "nothing was deleted, because the functions that a retry needs are gone", forecast
                 )
+
         return replace(forecast, is_followed=False)
 
     def _require_no_harm_to_joined_cluster(self, forecast: DeletionForecast) -> None:
@@ -241,15 +244,18 @@ class _Deletion:
             "nothing was deleted, because the stack cannot leave the cluster:"
             f" {refusal}. Then run {DELETE_COMMAND}"
         )
+
         if (
             refusal and forecast.health.has_quorum and not is_safe
         ):  # Any other way would harm a working cluster.
             raise CommandError(reason)
+
         if forecast.obstacle:
             self._refuse(
                 f"nothing was deleted, because the functions cannot take a last snapshot: {forecast.obstacle}",
                 forecast,
             )
+
         if refusal and is_safe:
             steps = manual_steps.describe_how_to_leave(self._account, self._stack, self._options, forecast)
             raise CommandError(f"{reason}.\n{steps}")
@@ -275,11 +281,13 @@ class _Deletion:
         stack = self._stack
         console = self._console
         force = self._force
+
         if force:
             self._announce_forced_deletion()
             instance_power.disable_instance_protection(
                 account.client("ec2"), members.list_owned_instance_ids(account, stack)
             )
+
         role_option = service_roles.choose_role_argument_for_stack_deletion(account, stack, console)
         try_delete = partial(self._try_delete_stack, role_option)
         earlier_state = None if force else unsaved_data.read_own_state(account, stack)
@@ -287,6 +295,7 @@ class _Deletion:
         if not deleted:
             self._require_saved_data_after_attempt(forecast, earlier_state)
         deleted = deleted or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
+
         remaining = [] if deleted else members.list_owned_instance_ids(account, stack)
         if remaining and (force or _has_stack_accepted_deletion(account, stack)):
             # CloudFormation forgets an instance that it could not delete after a rollback.
@@ -294,6 +303,7 @@ class _Deletion:
                 cluster_repair.terminate_instances_and_delete_their_stacks(account, stack, remaining)
             leftover_records.delete_leftover_records(account, stack, console)
             deleted = try_delete()
+
         if not deleted and force:
             deleted = self._abandon_resources_and_delete_stack(role_option)
         elif self._may_retain_custom_resources() and (
@@ -301,6 +311,7 @@ class _Deletion:
             or member_stacks.has_member_without_function(account, stack)
         ):
             deleted = try_delete()
+
         if not deleted:
             explanation = failure_report.explain_last_failure(account, stack.id, StackStatus.DELETE_FAILED)
             raise CommandError("\n".join((explanation, *self._describe_next_step())))
@@ -378,20 +389,24 @@ class _Deletion:
         account = self._account
         stack = self._stack
         console = self._console
+
         can_retain = mode == "STANDARD" and self._may_retain_custom_resources()
         if can_retain and member_stacks.has_member_without_function(account, stack):
             member_stacks.delete_orphaned_member_stacks(account, stack, include_owned=True)
         retain_option = build_retain_option(account, stack, stack.id) if can_retain else {}
         if "Cluster" in retain_option.get("RetainResources", ()):
             self._keep_newest_snapshot()
+
         watcher = StackWatcher(account, stack, console)
         account.client("cloudformation").delete_stack(
             StackName=stack.id, DeletionMode=mode, **role_option, **retain_option
         )
         self._status = watcher.wait_for_completion()
         is_complete = self._status == StackStatus.DELETE_COMPLETE
+
         if not is_complete and members.list_owned_instance_ids(account, stack):
             return False
+
         had_records = leftover_records.delete_leftover_records(account, stack, console)
         # The records have kept the hosted zone from being deleted, and a forced deletion would leave it behind.
         return is_complete or (had_records and self._try_delete_stack(role_option, mode))
@@ -466,6 +481,7 @@ def _describe_deletion(account: Account, stack: Stack, preview: DeletionPreview,
         )
     else:
         bucket_description = forecast.bucket_description
+
     bucket = stack.outputs.get("SnapshotsBucket", "with the snapshots")
     lines = [
         f"This deletes the stack {stack.name}, its members and their data.\nThe bucket {bucket} {bucket_description}"
@@ -474,6 +490,7 @@ def _describe_deletion(account: Account, stack: Stack, preview: DeletionPreview,
     ]
     lines += losses.describe_losses(account, stack, forecast, force=force)
     lines += leftovers.describe_what_would_stay(remaining)
+
     if stack.was_created and stack.parameters.has_tls and not forecast.departure:
         lines.append("A new stack has a new certificate authority, so its clients need new certificates.")
     if preview.borrowers:
@@ -482,6 +499,7 @@ def _describe_deletion(account: Account, stack: Stack, preview: DeletionPreview,
         lines.append("The last cluster in the VPC deletes the S3 endpoint that clusters share.")
     if stack.parameters.managed_by:
         lines.append(hcl.TERRAFORM_DELETE_WARNING)
+
     return "\n".join(lines)
 
 

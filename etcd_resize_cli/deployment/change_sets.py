@@ -148,10 +148,12 @@ class StackChanger:
             )
             self.announce(risks.describe_risks(stack, requested))
             return self._apply_change_set(stack, requested, declared, {"TemplateURL": upload()})
+
         self.echo(
             f"{self.name} is a new stack, in the account {self.account.account_id}"
             f" and the region {self.account.region}."
         )
+
         if failed := stack or find_deleted_failed_stack(self.account, self.name):
             requested = self._merge_failed_stack_parameters(failed, requested, declared)
         elif "VpcId" not in requested:
@@ -162,16 +164,19 @@ class StackChanger:
                 self.echo(note)
             requested = {**defaults, **requested}
             self.echo("The network is " + " ".join(f"{name}={value}" for name, value in defaults.items()))
+
         requested = StackParameters(requested)
         if requested.base_user_data and not requested.public_addresses:
             self.echo(
                 "The members have no public address. If your BaseUserData needs the internet, use subnets with a NAT"
                 " gateway, or set PublicAddresses=on."
             )
+
         self._run_preflight(requested, StackParameters())
         release_template.check_new_stack_settings(self.name, requested)
         self._print_join_warnings(requested)
         announce_risks(risks.describe_empty_values(StackParameters(), requested), wait=False)
+
         url = upload()
         if stack:
             with report_if_interrupted(NOT_STARTED_NOTE):
@@ -200,15 +205,18 @@ class StackChanger:
             parameter["ParameterKey"]: parameter.get("ParameterType", "String")
             for parameter in summary.get("Parameters", ())
         }
+
         requested = {**parameters.parse_assignments(assignments, declared), **requested}
         release_template.check_characters(requested)
         if not stack.kind.is_foreign:
             release_template.check_numbers(requested)
+
         image_parameter.require_image_parameter(self.account, stack, requested)
         self._run_preflight(requested, stack.parameters)
         announce_risks(risks.describe_empty_values(stack.parameters, StackParameters(requested)), wait=False)
         if not is_announced:
             self.announce(risks.describe_risks(stack, requested))
+
         return self._apply_change_set(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
 
     def _announce_replacement(self, stack: Stack, requested: Mapping[str, str]) -> None:
@@ -295,6 +303,7 @@ class StackChanger:
                 if name not in networks.VPC_SPECIFIC_PARAMETERS
             }
         previous = {name: value for name, value in previous.items() if name not in requested}
+
         default_values = release_template.get_parameter_defaults()
         self.echo(
             f"The first deploy of {self.name} failed, so this one keeps its parameters: "
@@ -307,6 +316,7 @@ class StackChanger:
                 else ""
             )
         )
+
         return {**previous, **requested}
 
     def _apply_change_set(
@@ -326,6 +336,7 @@ class StackChanger:
         request = {**template, **self._build_stack_options(stack.options if stack else template)}
         if stack and risks.list_replaced_members(stack, requested):
             self._announce_replacement(stack, requested)
+
         with self._report_concurrent_change():
             change_set = client.create_change_set(
                 StackName=self.name,
@@ -337,11 +348,13 @@ class StackChanger:
                 ),
                 **request,
             )
+
         pending_stack = stack or Stack(
             self.name, change_set["StackId"], StackStatus.REVIEW_IN_PROGRESS, StackParameters(), {}
         )
         before = pending_stack.parameters
         drift = Drift.from_update(self.name, before, requested, is_preview=self.dry_run)
+
         # A restore that only has members left to replace must not be repeated, because that would discard new writes.
         note = NOT_STARTED_NOTE if self.command_line else "The update of the stack has not started."
         try:
@@ -360,6 +373,7 @@ class StackChanger:
             # The reasons of a failed validation can be read only while the change set exists.
             failures = [] if is_unchanged else find_validation_failures(client, self.name, change_set["Id"])
             client.delete_change_set(ChangeSetName=change_set["Id"])
+
             if stack and is_unchanged:
                 planned = list(self._describe_setting_changes(stack, request)) if self.dry_run else []
                 self.echo(
@@ -373,6 +387,7 @@ class StackChanger:
             raise UpdateError(
                 explain_failures(self.account, failures, kind=pending_stack.kind) or reason
             ) from error
+
         for text in filter(
             None,
             (
@@ -382,6 +397,7 @@ class StackChanger:
             ),
         ):
             self.echo(text)
+
         if self.dry_run:
             self._print_preview_and_delete_change_set(
                 pending_stack,
@@ -397,6 +413,7 @@ class StackChanger:
             )
             self._print_samconfig_note(previewed, drift, template)
             return None
+
         watcher = outages.read_through_outage(lambda: StackWatcher(self.account, pending_stack, self.console))
         with self._report_concurrent_change():
             self._execute_change_set(change_set["Id"])
@@ -406,9 +423,11 @@ class StackChanger:
             *self._describe_samconfig_drift(drift),
         ):
             self._wait_for_success(watcher, pending_stack)
+
         self._print_samconfig_drift(drift)
         with outages.retry_each_call():
             self._set_termination_protection(pending_stack)
+
         updated_stack = outages.read_through_outage(lambda: get_cluster_stack(self.account, pending_stack.id))
         warnings = updated_stack.outputs.get("Warnings", "none")
         if warnings != "none":
@@ -439,6 +458,7 @@ class StackChanger:
                 if isinstance(error, ClientError)
                 else ClientError(error.last_response, "DescribeChangeSet")
             )
+
             is_concurrent_change = (
                 get_error_code(refusal) in OBSOLETE_CHANGE_SET_CODES
                 or parse_busy_stack_status(refusal).is_changing
@@ -481,6 +501,7 @@ class StackChanger:
                 "interrupted, but CloudFormation continues the update: run etcd-resize status. To cancel the update"
                 f" and roll it back, run aws cloudformation cancel-update-stack --stack-name {self.name}"
             ) from interruption
+
         if status == StackStatus.UPDATE_COMPLETE_CLEANUP_IN_PROGRESS:
             self.echo(
                 "The update has succeeded. CloudFormation is still deleting the old instances, and accepts no other"
@@ -559,11 +580,13 @@ class StackChanger:
         change_entries = paginate(client, "describe_change_set", "Changes", ChangeSetName=change_set)
         changes = [change["ResourceChange"] for change in change_entries]
         client.delete_change_set(ChangeSetName=change_set)
+
         if (
             stack.status == StackStatus.REVIEW_IN_PROGRESS
             and not client.list_change_sets(StackName=stack.name)["Summaries"]
         ):
             client.delete_stack(StackName=stack.id)
+
         unchanged = (
             "the stack has not changed. The release stays in its bucket"
             if uploaded
@@ -572,6 +595,7 @@ class StackChanger:
         main_template = release_files.load_template()
         watch_template = release_files.load_template("watch.yaml")
         absent = self._fetch_absent_members(stack, requested) if before else []
+
         for line in (
             *preview.summarize_changes(before, before | requested, changes, absent),
             *setting_changes,

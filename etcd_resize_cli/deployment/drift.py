@@ -145,12 +145,14 @@ def describe_next_sam_deploy(stack: Stack, options: GlobalOptions, region: str) 
     is_terraform = stack.parameters.get(hcl.MANAGED_BY_PARAMETER) == hcl.MANAGED_BY_TERRAFORM
     if is_terraform or stack.is_changing or not stack.has_cluster:
         return ""
+
     with suppress(CommandError):  # The command does not need the file.
         notes = [
             (environment, _describe_differences(stack, environment, options))
             for environment in selection.find_environments_of_stack(options, stack.name, region)
             if _may_deploy_stack(environment, stack, options)
         ]
+
         # Without a profile or a role, the credentials choose the account. If one environment describes this stack, the
         # others are for stacks of the same name in other accounts.
         is_described = any(environment.parse_overrides() for environment, note in notes if not note)
@@ -158,6 +160,7 @@ def describe_next_sam_deploy(stack: Stack, options: GlobalOptions, region: str) 
             names_account = environment.get_text("profile") or environment.get_text("role_arn")
             if note and (names_account or not is_described):
                 return note
+
     return ""
 
 
@@ -176,11 +179,13 @@ def _describe_differences(stack: Stack, environment: Environment, options: Globa
     tags = environment.parse_setting("tags", values.parse_tags)
     removed = [name for name in parse_tags(stack.options) if name not in tags and not name.startswith("aws:")]
     changed = list(_list_changed_settings(stack, environment, tags))
+
     effects = [f"change {', '.join(changed)}"] if changed else []
     if removed:
         effects.append(f"remove the tag{'s' if removed[1:] else ''} {', '.join(map(format_name, removed))}")
     if not effects:
         return ""
+
     file_option = ("--config-file", str(options.config_file)) if options.config_file else ()
     command = format_command(
         "etcd-resize", "deploy", *file_option, "--config-env", environment.name, "--dry-run"

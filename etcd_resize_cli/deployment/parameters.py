@@ -21,6 +21,7 @@ def parse_assignments(assignments: Iterable[str], declared: Mapping[str, str]) -
     values: dict[str, str] = {}
     problems = []
     pairs, operands = split_words(assignments)
+
     for name, value in pairs:
         if name not in declared:
             problems.append(describe_unknown_name(name, declared))
@@ -29,6 +30,7 @@ def parse_assignments(assignments: Iterable[str], declared: Mapping[str, str]) -
         else:
             values[name] = _normalize_value(name, value, declared[name])
     problems += [f"{word!r} has no value: type NAME=VALUE, like ClusterSize=3" for word in operands]
+
     if problems:
         raise CommandError("; ".join(problems))
     return values

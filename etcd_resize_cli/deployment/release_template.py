@@ -61,11 +61,13 @@ def preview_user_data(file: Path | None, assignments: Sequence[str] = ()) -> str
         base_user_data.decode_document(base)
     except ValueError as error:
         raise InvalidRequest(f"{file} {error}") from error
+
     requested = parameters.parse_assignments(assignments, get_parameter_types())
     check_characters(requested)
     settings = parse_stored_settings(
         _evaluate_settings_properties("etcd", requested) | {"BaseUserData": base64.b64encode(base).decode()}
     )
+
     authority = _PlaceholderAuthority() if settings.tls_settings else None
     identity = Identity(
         settings.cluster, f"{settings.cluster}-1", PLACEHOLDER_ADDRESS, settings.tls_settings is not None
@@ -74,6 +76,7 @@ def preview_user_data(file: Path | None, assignments: Sequence[str] = ()) -> str
     generated = extract_generated_user_data(userdata.render(settings.dialect, spec, settings.base_user_data))
     if settings.dialect == "ignition":
         generated = _dump_yaml(_decode_data_urls(json.loads(generated))).encode()
+
     return "\n".join(
         part.decode() for part in (base_user_data.decode_document(settings.base_user_data), generated) if part
     )

@@ -35,6 +35,7 @@ def build_replacement_parameters(account: Account, stack: Stack, members: Iterab
         raise CommandError(
             f"there is no member {', '.join(missing)}: the members are {', '.join(parameter_by_member)}"
         )
+
     if AUTOMATIC_REPLACEMENT_PARAMETER in stack.parameters and (
         settings := _read_stored_settings(account, stack)
     ):
@@ -42,6 +43,7 @@ def build_replacement_parameters(account: Account, stack: Stack, members: Iterab
             int(parameter_by_member[name].removeprefix("Replace")) for name in sorted(requested)
         ]
         return build_replacement_parameter(stack.parameters, settings.markers, member_numbers)
+
     if not requested:
         return _parse_assignments(stack.get_output("ReplaceAll"))
     return {parameter_by_member[name]: replace_values[parameter_by_member[name]] for name in requested}

@@ -61,12 +61,14 @@ def choose_settings(
             f"{name!r} cannot be the name of a stack: begin it with a letter, and use at most 52 letters, digits and"
             " hyphens"
         )
+
     options = stack.options if stack else {}
     vpc = chosen.get("VpcId", "")
     tag_items = writer.format_tags({**parse_tags(options), **tags})
     role_arn, role_parameters = _choose_role(account, name, stack, echo)
     if problem := _describe_invalid_values(chosen):
         echo(f"Warning: sam deploy will fail until you correct {OVERRIDES_KEY}: {problem}")
+
     if stack:
         networks.refuse_vpc_change(stack.parameters, {"VpcId": vpc} if vpc else {})
         size = str(stack.parameters.size)
@@ -80,9 +82,11 @@ def choose_settings(
             echo(note)
         if chosen.get("SubnetIds", network.get("SubnetIds")) != network.get("SubnetIds"):
             network.pop("RouteTableIds", None)  # These are the route tables of other subnets.
+
         defaults = {"ClusterSize": release_template.get_parameter_defaults()["ClusterSize"], **network}
         parameters = {**{key: chosen.get(key, value) for key, value in defaults.items()}, **role_parameters}
         prefix = role_parameters.get(roles.PREFIX_PARAMETER, "")
+
     settings: writer.Settings = {
         "stack_name": name,
         "region": account.region,
@@ -142,12 +146,14 @@ def _choose_role(
     choice = service_roles.choose_service_role(role, "", stack, {})
     arn = choice.role or (stack.options.get("RoleARN", "") if stack else "")
     is_outdated = role and role.arn == arn and role.revision < service_roles.get_minimum_role_revision()
+
     if not (stack or role):
         raise _build_missing_role_error(account, name)
     if is_outdated:
         raise CommandError(
             f"the environment needs the service role of this release: run {roles.ROLE_COMMAND}"
         )
+
     if choice.remark:
         echo(service_roles.format_no_role_warning(None, choice.remark))
     return arn, choice.parameters

@@ -38,6 +38,7 @@ def upload_release_and_generate_terraform_config(
             f"the stack {name} has only a change set, and Terraform needs its name: delete it with aws"
             " cloudformation delete-stack"
         )
+
     if stack:
         require_replaceable_template(account, stack)
         if stack.root_id:
@@ -51,10 +52,12 @@ def upload_release_and_generate_terraform_config(
             "ClusterSize": str(release_files.load_template()["Parameters"]["ClusterSize"]["Default"]),
             **network,
         }
+
     role = roles.find_role_for_stack(account, name, stack)
     options = dict(stack.options if stack else {})
     if not (role or stack) and (prefixes := roles.try_list_role_prefixes(account)):
         raise CommandError(f"{roles.describe_served_names(prefixes)}: choose such a name with --stack")
+
     choice = service_roles.choose_service_role(role, "", stack, parameters)
     uses_role = role and role.arn == (choice.role or options.get("RoleARN"))
     if not role and "RoleARN" not in options:
@@ -67,8 +70,10 @@ def upload_release_and_generate_terraform_config(
         raise CommandError(
             f"{name} lacks the boundary that the service role requires: run etcd-resize deploy first"
         )
+
     if choice.remark:
         echo(service_roles.format_no_role_warning(None, choice.remark))
+
     parameters |= choice.parameters
     url = uploads.upload_release(
         account, release_files.get_or_build_release_folder(), echo, parameters.get(roles.PREFIX_PARAMETER, "")
@@ -92,6 +97,7 @@ def _get_parameters_to_import(stack: Stack, vpc: str) -> dict[str, str]:
         raise CommandError(
             f"the stack {stack.name} cannot move to another VPC: leave out {vpc}, or name a new stack with --stack"
         )
+
     assignments = release_template.list_non_default_parameters(
         stack.parameters, {AUTOMATIC_REPLACEMENT_PARAMETER}
     )

@@ -24,12 +24,14 @@ def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
     """
     by_version = {parse_version(version): version for version in versions}
     target = versions[-1]
+
     if parse_version(current) is None:
         raise CommandError(f"the version of the cluster is not known: its output EtcdVersion is {current!r}")
     if invalid := [
         version for version in versions if not re.fullmatch(FULL_VERSION_PATTERN, version.partition("#")[0])
     ]:
         raise CommandError(f"{invalid[0]!r} must be a full version, like 3.7.5, and not a release candidate")
+
     upgrade_path: list[str] = []
     while parse_version(current) != parse_version(target):
         step = releases.choose_next_upgrade_version(target, [current])
@@ -40,8 +42,10 @@ def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
                     or f"there is no upgrade path from etcd {current} to {target}"
                 )
             )
+
         if parse_version(step) != parse_version(target):
             step = releases.find_newer_patch_release(step, versions[:-1]) or step
         current = step
         upgrade_path.append(by_version.get(parse_version(step), step))
+
     return upgrade_path

@@ -59,6 +59,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
     that need etcd's API. Otherwise, they renew the certificates if those keep the members from answering.
     """
     yield from fencing.plan_stopping_abandoned_instances(account, situation)
+
     if untagged := [instance for instance in situation.instances if not instance.has_provider_tag]:
         names = ", ".join(instance.label for instance in untagged)
         tags = format_tags({PROVIDER_TAG: stack.get_output("Provider")})
@@ -67,14 +68,17 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
             f"put the tag {PROVIDER_TAG} back on the instances of {names}",
             lambda: account.client("ec2").create_tags(Resources=ids, Tags=tags),
         )
+
     for rule in situation.disabled_schedules:
         yield Repair(f"enable the schedule {rule}", partial(account.client("events").enable_rule, Name=rule))
+
     if (successor := situation.slowness.successor) and (leader := situation.assessment.leader):
         yield Repair(
             f"move the leadership away from {leader.name}, which is too slow",
             partial(_move_leadership_away, account, stack, situation.assessment, successor.id),
             [Consequence("move the leadership away from", leader.id, leader.name)],
         )
+
     if orphaned := find_orphaned_instances(situation):
         names = ", ".join(instance.label for instance in orphaned)
         ids = [instance.id for instance in orphaned]
@@ -84,11 +88,13 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
             [Consequence("terminate", instance.id, instance.label) for instance in orphaned],
             reason="the cluster is healthy, and has an instance without a member",
         )
+
     if situation.report.list_affected_members("revocation"):
         yield Repair(
             "send the revocation list again",
             lambda: send_request(account, stack, RenewStackCertificates()),
         )
+
     if situation.report.has_quorum:
         yield from _plan_etcd_repairs(account, stack, situation)
     elif any(
@@ -132,6 +138,7 @@ def _plan_member_removals(account: Account, stack: Stack, situation: Situation) 
     removal_reasons |= dict.fromkeys(
         filter(None, situation.report.list_affected_members("corrupt")), "its data differ"
     )
+
     for member_id, reason in removal_reasons.items():
         if _describe_removal(situation.assessment, member_id).judge().is_unsafe:
             continue
@@ -270,18 +277,21 @@ def _move_leadership_away(account: Account, stack: Stack, planned: Assessment, s
     """
     slow_leader_id = planned.leader.id if planned.leader else ""
     preferred = tuple(voter for voter in planned.voters if voter.id == successor_id)
+
     # Without a quorum, a recovery may have to follow, which no lock may block.
     with open_gate(account, stack, "repair", print, may_overtake=not planned.report.has_quorum) as gate:
         gate.reserve(Disruption(Effect.LEAD, preferred, planned))
         assessment = assess_cluster(fetch_health_report(account, stack))
         if assessment.leader and assessment.leader.id != slow_leader_id:
             return
+
         candidates = [voter for voter in assessment.voters if voter.id == successor_id]
         if not (
             successor := choose_successor(assessment, candidates)
             or choose_successor(assessment, assessment.voters)
         ):
             raise CommandError("no other voter can take over the leadership: run etcd-resize status")
+
         gateway = ClusterConnection(account, stack).connect_to_cluster()
         voters = {format_hex_id(member.id): member for member in gateway.view().voters}
         if {slow_leader_id, successor.id} <= voters.keys():

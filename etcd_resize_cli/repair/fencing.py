@@ -55,6 +55,7 @@ def plan_stopping_abandoned_instances(account: Account, situation: Situation) ->
         for instance in find_unfenced_instances(situation)
         if instance.state == "running" and instance.zone not in futile_zones
     ]
+
     if instances:
         labels = ", ".join(instance.label for instance in instances)
         yield Repair(

@@ -194,6 +194,7 @@ class StackOperations:
         bucket = self.stack.get_output("SnapshotsBucket")
         source, key = parse_s3_uri(uri)
         copy = f"{self.stack.cluster_name}/restore/{get_file_name(key)}"
+
         try:
             with (
                 show_progress(self.console, "copying the snapshot"),
@@ -205,6 +206,7 @@ class StackOperations:
                 raise
             denials.dismiss(error.__cause__ or error)
             raise CommandError(str(error), "key") from error
+
         return f"s3://{bucket}/{copy}"
 
     # --- CloudFormation ---
@@ -220,6 +222,7 @@ class StackOperations:
         needs_update = bool(lost_members or inventory.missing)
         if self.finish_rollback(needs_update=needs_update, is_only_for_resources=not lost_members):
             inventory = self.take_inventory()
+
         with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
             stack = get_cluster_stack(account, self.stack.id)
             parameters = dict[str, str]()
@@ -233,8 +236,10 @@ class StackOperations:
                 parameters,
                 postpone_member_stacks=postpone_member_stacks,
             )
+
             if parameters and all(resource.stack_id != stack.id for resource in inventory.missing):
                 StackChanger(account, stack.name, self.console, enforce_quota=False).update(stack, parameters)
+
         self.stack = get_cluster_stack(account, stack.id)
 
     def finish_rollback(self, *, needs_update: bool, is_only_for_resources: bool = False) -> bool:
@@ -251,12 +256,14 @@ class StackOperations:
             with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
                 rollback.start_rollback(self.account, stack, self.console)
             self.stack = get_cluster_stack(self.account, stack.id)
+
         if self.stack.status.way_out == WayOut.CONTINUE_ROLLBACK:
             with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
                 rollback.continue_rollback(self.account, self.stack, self.take_inventory, self.console)
             self.stack = get_cluster_stack(self.account, stack.id)
         elif needs_update and self.stack.status.has_failed:
             require_updatable(self.stack)
+
         return self.stack is not stack
 
     def _confirm_rollback(self, *, is_only_for_resources: bool) -> None:

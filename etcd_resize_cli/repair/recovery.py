@@ -359,6 +359,7 @@ class Recovery:
                 raise CommandError(f"the cluster is down until it has new members, but {obstacle}")
             self._console.print(f"{self._name} works again, but {obstacle}")
             lost_members = LostMembers()
+
         if lost_members.is_whole_cluster:
             self._console.print(
                 f"{self._name}: all members will be replaced. The cluster is down until the first new one has started."
@@ -368,6 +369,7 @@ class Recovery:
             self._console.print(
                 f"{self._name}: {', '.join(lost_members.names)} will be replaced. The cluster works meanwhile."
             )
+
         unprinted_steps = [] if lost_members.names else self._remaining_client_steps
         try:
             with report_if_interrupted(*client_advice.defer_client_steps(unprinted_steps)):
@@ -380,6 +382,7 @@ class Recovery:
                 f"{error}\nThe snapshot {verdict}. Choose an older one with etcd-resize snapshot --list, and run"
                 " etcd-resize restore with it."
             ) from error
+
         if not lost_members.names:
             self._print_remaining_client_steps()
         elif self._remaining_client_steps:

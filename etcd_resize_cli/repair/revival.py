@@ -152,11 +152,13 @@ class _Revival:
         should_wait = is_start_pending and not is_any_stopped
         if should_wait and self._wait_for_starts(self._find_start_of_majority):
             return True
+
         # This is the first stage of a recovery, which no lock may block.
         with open_gate(
             operations.account, operations.stack, "repair", operations.console.print, may_overtake=True
         ) as gate:
             self._restart_silent_members(gate)
+
         if self._assessment.quorum == Quorum.PRESENT:
             operations.wait_until(
                 lambda: all(
@@ -168,6 +170,7 @@ class _Revival:
                 "waiting for the restarted members",
             )
             return True
+
         voters = [
             voter.instance
             for voter in self._assessment.voters
@@ -175,6 +178,7 @@ class _Revival:
         ]
         quorum_size = compute_quorum_size(self._assessment.min_voter_count)
         timeout = QUORUM_TIMEOUT_SECONDS if self._booted_at else ELECTION_TIMEOUT_SECONDS
+
         if len(voters) < quorum_size:
             return False
         if _wait_for_quorum(operations, voters, quorum_size, timeout):
@@ -197,22 +201,27 @@ class _Revival:
                 self._confirm_restarts(batch.warning, assessment)
                 is_confirmed = True
                 continue  # The user may have taken a long time, for example to open a firewall.
+
             members = batch.members[:1] if is_confirmed else batch.members
             if batch.warning and self._find_start_before_stop(members[0], assessment):
                 self._wait_for_starts(partial(self._find_start_before_stop, members[0]), ends_in_outage=True)
                 continue
+
             disruption = Disruption(Effect.STOP, tuple(members), assessment)
             if gate.reserve(disruption):
                 continue
             gate.admit(disruption, is_confirmed=is_confirmed)
+
             instances = [member.instance for member in members if member.instance]
             failed = _restart_instances(operations, instances)
             self._unusable |= {instance.address for instance in failed}
             booted = [instance for instance in instances if instance.address not in self._unusable]
             self._booted_at |= {instance.address: time.monotonic() for instance in booted}
+
             # A member that was down during a revocation accepts the revoked client until it has the list.
             if assessment.report.select_problems("revocation"):
                 operations.resend_revocation_list()
+
             has_next = booted and plan_revival(assessment, self._list_excluded_addresses())
             if has_next and not _wait_for_quorum(operations, booted, 1, REJOIN_TIMEOUT_SECONDS):
                 # The start may bring the quorum back, or reveal it, and so make the next restart unnecessary.

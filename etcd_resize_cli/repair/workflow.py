@@ -99,26 +99,31 @@ class RepairWorkflow:
         """Run all stages. Raise CommandError if one fails, or if the user does not confirm it."""
         operations = self._operations
         self._check_given_up_members_exist()
+
         inventory = operations.take_inventory()
         has_recreated_image_parameter = cluster_repair.confirm_and_recreate_image_parameter(
             operations.account, operations.stack, inventory, needs_confirmation=operations.needs_confirmation
         )
         self._repair_resources(inventory)
+
         diagnosis = operations.diagnose_stored_state()
         self._confirm_and_perform(
             diagnosis.repairs, lambda: operations.diagnose_stored_state().repairs, diagnosis.permanent_loss
         )
         if diagnosis.permanent_loss:
             return RepairOutcome(None, self._has_acted)
+
         situation = operations.observe_cluster()
         if find_dead_end(situation):
             return RepairOutcome(situation, self._has_acted)
+
         if isolations := isolation.plan_isolation(operations, situation, self._give_up):
             # What follows depends on the user's view of the saved data, so it needs another run.
             self._confirm_and_perform(
                 isolations, self._replan_isolation, isolation.describe_effect_on_clients(situation)
             )
             return RepairOutcome(operations.observe_cluster(), has_acted=True)
+
         if stops := self._plan_stops_that_may_end_split(situation):
             self._confirm_and_perform(
                 stops, lambda: self._plan_stops_that_may_end_split(operations.observe_cluster())
@@ -127,9 +132,11 @@ class RepairWorkflow:
             return RepairOutcome(operations.observe_cluster(), has_acted=True)
         if is_split_without_majority(situation):
             return RepairOutcome(situation, self._has_acted)
+
         confirmed_repairs = self._confirm_and_perform(
             self._plan_cluster_repairs(situation), self._replan_cluster_repairs
         )
+
         health = operations.fetch_health_report()
         is_recovering = _needs_recovery(health)
         if is_recovering:
@@ -145,20 +152,24 @@ class RepairWorkflow:
             )
         else:
             operations.update_stack(self._confirm_replacing_members_that_block_update(inventory))
+
         if has_recreated_image_parameter:
             cluster_repair.trigger_dead_member_replacement_and_wait(
                 operations.account, operations.stack, operations.console
             )
+
         situation = operations.observe_cluster()
         repairs = self._plan_cluster_repairs(situation) if is_recovering else []
         if repairs:
             confirmed_repairs = self._confirm_and_perform(repairs, self._replan_cluster_repairs)
             situation = operations.observe_cluster()
+
         if confirmed_repairs and situation.dns_changes.obsolete:
             # The confirmation to remove a member also covers the DNS records that the member leaves behind.
             with show_progress(operations.console, "delete the DNS records of the removed members"):
                 self._correct_dns_records()
             situation = operations.observe_cluster()
+
         situation = situation if is_recovering else self._retry_failed_renewal(situation)
         return RepairOutcome(situation, self._has_acted or has_recreated_image_parameter or is_recovering)
 
@@ -166,9 +177,11 @@ class RepairWorkflow:
         """Yield the lines of ``--dry-run``, as far as the steps can be known without changing anything."""
         operations = self._operations
         self._check_given_up_members_exist()
+
         inventory = operations.take_inventory()
         if parameter := inventory.deleted_image_parameter:
             yield f"- {parameter.problem}"
+
         prerequisites = _describe_resource_repairs(inventory)
         if not prerequisites:
             diagnosis = operations.diagnose_stored_state()
@@ -177,13 +190,16 @@ class RepairWorkflow:
             yield from prerequisites
             yield "Any further steps depend on the result."
             return
+
         situation = operations.observe_cluster()
         if dead_end := find_dead_end(situation):
             yield f"repair cannot help, and etcd-resize status prints the way out, because {dead_end.text}."
             return
+
         if isolations := isolation.plan_isolation(operations, situation, self._give_up):
             yield from _describe_repairs(isolations, isolation.describe_effect_on_clients(situation))
             return
+
         if stops := self._plan_stops_that_may_end_split(situation):
             yield from _describe_repairs(stops)
         elif is_split_without_majority(situation):
@@ -204,6 +220,7 @@ class RepairWorkflow:
         """Yield the lines of ``--dry-run`` for the running cluster, its quorum, and a failed rollback."""
         operations = self._operations
         yield from _describe_repairs(self._plan_cluster_repairs(situation))
+
         if situation.report.recovery_running:
             yield "- leave the running repair or restore alone"
         elif situation.report.recovering:
@@ -219,9 +236,11 @@ class RepairWorkflow:
                 )
                 yield f"- restart {join_names(batch.members)}{condition}"
                 done |= {member.address for member in batch.members}
+
             if situation.pending_start:
                 yield f"- wait for the start of {join_names(situation.pending_start.members)}"
             yield "- if the quorum does not return, find the newest data, and ask before rebuilding the cluster from it"
+
         if operations.stack.status.way_out == WayOut.CONTINUE_ROLLBACK:
             yield "- continue the rollback of the last update"
         if not _needs_recovery(situation.report):
@@ -312,6 +331,7 @@ class RepairWorkflow:
     def _plan_cluster_repairs(self, situation: Situation) -> list[Repair]:
         operations = self._operations
         repairs = list(cluster_repair.plan_cluster_repairs(operations.account, operations.stack, situation))
+
         if problems := "; ".join(
             problem.text for problem in dns_records.describe_problems(situation.dns_changes)
         ):
@@ -325,6 +345,7 @@ class RepairWorkflow:
                     f"correct the DNS records, because {problems}", self._correct_dns_records, consequences
                 )
             )
+
         return repairs
 
     def _replan_isolation(self) -> list[Repair]:

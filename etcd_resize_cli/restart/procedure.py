@@ -84,17 +84,20 @@ def _restart_batches(
     pending = list(dict.fromkeys(names))
     booted_at = dict[str, float]()
     awaited = list[AssessedMember]()
+
     while pending:
         with report_if_interrupted(_describe_pending_restarts(pending)):
             batch, assessment = _wait_for_next_batch(account, stack, pending, has_restarted=bool(booted_at))
             # The user has chosen the moment of the first restart, but not that of the following ones.
             if booted_at and _wait_for_unseen_start(account, stack, assessment, batch, booted_at, console):
                 continue
+
         report = assessment.report
         disruption = Disruption(Effect.STOP, tuple(batch.members), assessment)
         if gate.reserve(disruption):
             continue
         gate.admit(disruption)
+
         awaited += batch.members
         pending = [name for name in pending if all(member.name != name for member in batch.members)]
         console.print(
@@ -102,6 +105,7 @@ def _restart_batches(
             f" {batch.warning}".rstrip()
         )
         _announce_restarts(account, stack, batch.members, console)
+
         with (
             report_if_interrupted(
                 f"The restart of {join_names(batch.members)} may not have finished.",
@@ -117,6 +121,7 @@ def _restart_batches(
             # A member that runs without a quorum accepts connections, too, so it also needs the list.
             if _may_lack_revocation_list(stack, report, batch.members):
                 _send_revocation_list(account, stack, console)
+
         label = join_names(awaited)
         if is_healthy:
             console.print(f"{label}: healthy.")
@@ -125,8 +130,10 @@ def _restart_batches(
             console.print(f"{label}: not seen healthy yet. A quorum may need the next member, too.")
         else:
             raise CommandError(f"{label}: not healthy yet. Run etcd-resize status")
+
         if pending:  # An update may have begun meanwhile.
             stack = replace(stack, status=get_stack(account, stack.id).status)
+
     return report
 
 

@@ -30,6 +30,7 @@ def wait_while_starting(
     """
     started_at = time.monotonic()
     is_explained = False
+
     while time.monotonic() - started_at <= MAX_START_SECONDS and (
         (pending := read_through_outage(find_start)) or was_starting
     ):
@@ -43,9 +44,11 @@ def wait_while_starting(
                 message += " To end the wait, press Ctrl-C." + "".join(f"\n  {text}" for text in sentences)
             console.print(message)
             is_explained = True
+
         if wait(START_GRACE_SECONDS):
             return True
         was_starting = pending is not None
+
     return False
 
 

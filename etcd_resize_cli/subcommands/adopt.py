@@ -33,6 +33,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if not stack.parameters.existing_endpoints:
         print(f"{name} already owns its cluster, so there is nothing to adopt.")
         return 0
+
     changer, _ = choose_service_role_and_prepare_stack(
         StackChanger(
             account,

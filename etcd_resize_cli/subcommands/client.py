@@ -20,10 +20,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="for kube-apiserver, which authenticates with its certificate",
     )
+
     action("list", "list the certificates").add_argument(
         "--json", action="store_true", help="print the list as JSON"
     )
     renew = action("renew", "issue another certificate; the old one works until it is revoked or expires")
+
     revoke = action(
         "revoke", "revoke a client's certificates, so that the members refuse its new connections"
     )
@@ -31,6 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     revoke.add_argument(
         "--disconnect", action="store_true", help="also close open connections: restart one member at a time"
     )
+
     for named_parser in (add, renew, revoke):
         named_parser.add_argument("client", metavar="NAME", help="like orders")
     for issuing_parser in (add, renew):
@@ -41,6 +44,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Add, list, renew or revoke the certificates of applications."""
     stack = get_project_stack(account, name)
     application = client_certificates.Application(account, stack, getattr(arguments, "client", ""))
+
     match arguments.action:
         case "list":
             client_certificates.print_certificates(application.list_certificates(), as_json=arguments.json)
@@ -53,4 +57,5 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             client_certificates.issue_certificate_and_print_settings(
                 application, action, arguments.folder, arguments.secret, kubernetes=kubernetes
             )
+
     return 0

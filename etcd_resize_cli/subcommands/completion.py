@@ -46,6 +46,7 @@ def complete_command_line(root_parser: argparse.ArgumentParser) -> None:
     """Send the completions of the line in the environment variable ``COMP_LINE`` to the shell, and exit."""
     if REDIRECTION_PATTERN.search(os.environ["COMP_LINE"][: int(os.environ["COMP_POINT"])]):
         argcomplete.autocomplete(_build_redirection_parser())
+
     # argparse has no public API to list the arguments of a parser.
     (subcommands,) = root_parser._get_positional_actions()  # noqa: SLF001
     parsers: Any = subcommands.choices
@@ -58,6 +59,7 @@ def complete_command_line(root_parser: argparse.ArgumentParser) -> None:
             elif action.dest == "words":
                 action.completer = partial(_list_assignments, command=command)
                 action.nargs = UNREACHABLE_NARGS
+
     argcomplete.autocomplete(root_parser, always_complete_options=False, default_completer=_PathCompleter())
 
 

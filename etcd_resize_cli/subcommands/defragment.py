@@ -35,21 +35,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Defragment the members one at a time, with the leader last. Warn first if their etcd version is risky."""
     stack = get_project_stack(account, name)
+
     warning = ""
     # The defragmentation does not need a health report.
     with denials.skip_on_error("check the members' version of etcd", CommandError):
         warning = summary.describe_defragmentation_risk(fetch_health_report(account, stack))
     if warning:
         print(f"Warning: {warning}", file=sys.stderr)
+
     if arguments.compact:
         print(COMPACTION_NOTICE)
         Prompt(account, stack, not arguments.yes, "discard the history").confirm_fixed_terms()
+
     request = CompactAndDefragment() if arguments.compact else DefragmentAll()
     with create_console().status("defragmenting the members, one at a time"):
         response = send_request(account, stack, request)
     if warning:
         response.pop("Warning", None)
     print_function_response(response)
+
     if _is_database_full(account, stack):
         print("Warning: the alarm NOSPACE remains, so clients still cannot write.", file=sys.stderr)
         advice = fetch_advice(
@@ -59,6 +63,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             default_step="Next: etcd-resize status",
         )
         print(f"\n{advice}", file=sys.stderr)
+
     return 0  # Even with the alarm, a snapshot that is chained to this command must run.
 
 

@@ -98,6 +98,7 @@ def add_stack_change_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--dry-run", action="store_true", help="only print what would change, and what it would cost"
     )
+
     command.add_argument(
         "--role-arn", default="", help="the service role that CloudFormation uses from now on"
     )

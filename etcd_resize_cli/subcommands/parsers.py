@@ -116,6 +116,7 @@ def build_global_options_parser() -> argparse.ArgumentParser:
     common.add_argument("--stack", "--stack-name", help="the name of the stack (default: etcd)")
     common.add_argument("--region", help="the AWS region (default: that of the AWS CLI)")
     common.add_argument("--profile", help="the profile of the AWS CLI")
+
     common.add_argument(
         "--config-env",
         metavar="NAME",

@@ -41,6 +41,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     assignments, member_names = read_command_line(arguments).split_parameters_and_members()
     if bool(member_names) == arguments.all:
         raise CommandError("name the members to replace, like etcd-2, or type --all")
+
     stack = get_cluster_stack(account, name)
     move = None
     if arguments.zone is not None:
@@ -53,16 +54,19 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             create_console(),
             dry_run=arguments.dry_run,
         )
+
     replacement_parameters = replacement.build_replacement_parameters(
         account, require_updatable(stack), member_names
     )
     changer = build_changer_with_role(account, stack, arguments)
     check_no_data_is_discarded(changer, stack)
+
     member_list = ", ".join(member_names) or "all members"
     plan = f"{name}: {member_list} will be replaced. New instances boot and join, then the old ones leave."
     if move:
         replacement_parameters = {**replacement_parameters, **move.parameters}
         plan = f"{plan}\n{move.description}"
         changer = dataclasses.replace(changer, cleanup_timeout=move.cleanup_timeout)
+
     changer.update(stack, replacement_parameters, assignments, plan=plan)
     return 0

@@ -67,9 +67,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--overwrite", action="store_true", help="with --prefix, also reset the keys whose values differ"
     )
+
     # These abbreviations meant --profile before --prefix existed, and argparse would now find them ambiguous.
     abbreviations = ("--p", "--pr")
     parser.add_argument(*abbreviations, dest="profile", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
+
     add_parameter_arguments(parser, "ClusterSize=3")
     add_recovery_options(parser)
     add_stack_change_options(parser)
@@ -102,6 +104,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
                 f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
                 f" or name a new stack, like --stack {name}-2"
             )
+
         stack = require_operable(stack)
         warn_about_ignored_stack_options(arguments, "a restore keeps the settings of an existing stack")
         operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
@@ -110,6 +113,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             finding = find_disowned_cluster(operations.observe_cluster())
             if finding:
                 raise CommandError(f"{finding.text}. Run etcd-resize status, which prints the way out")
+
         recovery = Recovery(
             operations,
             leases=arguments.leases or LEASES_AUTO,
@@ -123,6 +127,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             _replace_lost_members(recovery, lost_members)
             print(f"{name} has the data of the snapshot.")
         return 0
+
     changer = build_stack_changer(account, name, arguments)
     assignments = [*arguments.words, *([f"RestoreLeases={arguments.leases}"] if arguments.leases else [])]
     assignments = snapshot_copies.find_snapshot_and_build_new_stack_parameters(
@@ -131,6 +136,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     requested = StackParameters(
         parameters.parse_assignments(assignments, release_template.get_parameter_types())
     )
+
     snapshot_copies.validate_snapshot_location(requested.restore_from)
     release_template.check_characters(requested)
     service_roles.require_new_stack_within_reach(changer, requested)
@@ -138,9 +144,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     check_snapshot_format(account, requested.restore_from)
     if warning := kms_keys.describe_dropped_key(account, requested):
         changer.echo(warning)
+
     lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
         account, requested.restore_from, requested.restore_leases, changer.echo
     )
+
     risk = (
         f"there is no cluster {name} in {account.region}, so this restore creates a new stack of that name."
     )
@@ -149,6 +157,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             f" It does not get the parameters in {environment.file}: add those that it needs as NAME=VALUE."
         )
     changer.announce([risk])
+
     client_steps = (
         [] if arguments.dry_run else list(client_advice.describe_remaining_client_steps(lease_summary))
     )
@@ -185,17 +194,20 @@ def _parse_prefix_arguments(arguments: argparse.Namespace) -> bytes:
         raise CommandError("--overwrite needs --prefix, like --prefix /config/orders/")
     if len(arguments.prefix) > 1:
         raise CommandError("--prefix can be given only once: run the command for each prefix")
+
     options = list_given_options(arguments, FULL_RESTORE_OPTIONS)
     if unexpected := [*options, *arguments.words]:
         raise CommandError(
             f"--prefix restores only keys, and changes neither leases nor the stack: leave out {' '.join(unexpected)}"
         )
+
     bucket, key = parse_s3_uri(arguments.snapshot)
     has_bucket_and_key = arguments.snapshot.startswith("s3://") and bucket and key
     if not has_bucket_and_key or key.endswith("/"):
         raise CommandError(
             "--prefix needs the URI of one snapshot, as etcd-resize snapshot --list prints them"
         )
+
     prefix = os.fsencode(arguments.prefix[0])
     check_prefix(prefix)
     return prefix

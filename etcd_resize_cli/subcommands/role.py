@@ -33,6 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--p", "--pr", dest="profile", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
     add_tag_option(parser)
     add_yes_option(parser, "do not wait before creating the default role beside roles with prefixes")
+
     actions = parser.add_mutually_exclusive_group()
     actions.add_argument(
         "--template", action="store_true", help="only print its template, for an administrator"
@@ -41,6 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--policy", choices=GRANTS_BY_POLICY, help="only print this IAM policy for its operators"
     )
     actions.add_argument("--delete", action="store_true", help="delete the role, unless a stack uses it")
+
     parser.add_argument(
         "--ignore-unreadable-regions",
         action="store_true",
@@ -60,6 +62,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         raise CommandError(
             "--policy does not change the role: set its parameters and tags in a separate command"
         )
+
     echo = partial(print, file=sys.stderr)
     prefix = _choose_prefix(account, name, arguments)
     if arguments.template:
@@ -79,6 +82,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         echo(f"The service role {roles.format_role_name(prefix)} is deleted.")
     else:
         _deploy_role_and_print_sam_options(account, name, prefix, arguments)
+
     return 0
 
 
@@ -89,12 +93,14 @@ def _deploy_role_and_print_sam_options(
     echo = partial(print, file=sys.stderr)
     if not (prefix or roles.find_service_role(account)):
         _announce_default_role(roles.try_list_role_prefixes(account), arguments)
+
     with report_if_interrupted(
         "The role may be incomplete, and has not been checked. In a minute, run this command again."
     ):
         role = role_stacks.create_or_update_role(account, arguments.words, echo, dict(arguments.tag), prefix)
     for warning in preflight.collect_preflight_warnings(account, name, {}):
         echo(warning)
+
     sam_options = ["--role-arn", role.arn]
     if prefix:
         sam_options += [
@@ -109,6 +115,7 @@ def _deploy_role_and_print_sam_options(
         )
         for warning in role_stacks.list_isolation_warnings(account, role):
             echo(warning)
+
     if sys.stdout.isatty():
         echo(
             f"The service role {role.name} is ready, and etcd-resize finds it automatically. sam needs the following"

@@ -33,6 +33,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     echo = partial(print, file=sys.stderr)
     options = read_global_options(arguments)
     file, environment_name = selection.get_environment_location(options)
+
     if options.config_env is not None and not (environment_name and options.stack is not None):
         raise CommandError(
             "a new environment needs a name and a stack, like --config-env prod --stack etcd-prod"
@@ -41,10 +42,12 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         raise CommandError("sam reserves the name version for the file's format: choose another --config-env")
     if arguments.save and file.suffix != ".toml":
         raise CommandError(f"--save edits only TOML files: leave it out, and copy the settings into {file}")
+
     environment = selection.find_environment(options) if arguments.save else None
     if environment:
         target = {"stack_name": name, "region": account.region, "profile": selection.get_profile(options)}
         writer.require_same_target(environment, target)
+
     _warn_of_unknown_parameters(options)
     chosen = _read_chosen_parameters(environment, arguments.vpc)
     try:
@@ -52,11 +55,14 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     except sam_environment.PrefixRequired as error:
         commands = (_format_command_for_stack(arguments, stack) for stack in error.stack_names)
         raise CommandError("\n  ".join((f"{error}. Choose such a name, for example:", *commands))) from error
+
     if options.profile:
         settings = {"profile": options.profile, **settings}
+
     if not arguments.save:
         print(writer.render_environment(file, environment_name, settings), end="")
         return 0
+
     _save_missing_settings(file, environment_name, environment, settings)
     if environment is None and options.config_env is not None:
         selector = format_command(*_list_file_option(options), "--config-env", environment_name)
@@ -123,11 +129,13 @@ def _save_missing_settings(
         print(f"Nothing was saved, because --save keeps the values that the environment {name} has.")
     else:
         print(f"The environment {name} of {file} lacks no setting.")
+
     if environment and "s3_prefix" in changes:
         warnings.append(
             "Warning: sam delete is safe for other stacks only if sam has made this stack's last deployment with"
             " these settings. Otherwise, use etcd-resize delete"
         )
+
     environments = read_environments(file)
     for warning in (*warnings, *writer.describe_shared_uploads(environments[name], environments.values())):
         print(warning, file=sys.stderr)

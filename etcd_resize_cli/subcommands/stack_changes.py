@@ -120,10 +120,12 @@ def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
         denials.dismiss(error)
         changer.announce([risks.describe_unknown_data_risk(str(error))])
         return
+
     try:
         check_diverged_data_is_saved(report.divergences or ())
     except Refused as reason:
         raise UpdateError(str(reason)) from reason
+
     changer.announce(
         risks.describe_data_risk(report),
         lambda: risks.describe_data_risk(fetch_health_report(changer.account, stack)),

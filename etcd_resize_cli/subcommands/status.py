@@ -114,6 +114,7 @@ def _print_report(
     print_samconfig_note(stack, read_global_options(arguments), account.region)
     situation = verdict.situation
     step = fetch_current_step(account, stack)
+
     if arguments.json:
         error = situation.report_error
         if (
@@ -125,11 +126,13 @@ def _print_report(
         document = build_status_document(name, verdict) | {"current_step": to_dict(step) if step else None}
         print(json.dumps(document, indent=2))
         return 0 if verdict.strict_state == HEALTHY and _has_settled(verdict, arguments) else 1
+
     print(
         summary.format_health_headline(name, verdict) if stack.has_cluster else f"{name} has no cluster now."
     )
     if change := summary.describe_running_or_failed_stack_operation(stack.status):
         print(*filter(None, (change, step)), sep="\n")
+
     if stack.status.has_failed:
         reasons = failure_report.explain_failures(account, failures, stack.status).removesuffix(
             f": {CHECK_STATUS_REMEDY}"
@@ -137,6 +140,7 @@ def _print_report(
         reasons = reasons.removesuffix(f": {add_stack_option(CHECK_STATUS_REMEDY, stack.name)}")
         boundary = failure_report.describe_missing_boundary(stack)
         print(*filter(None, (reasons, boundary)), sep="\n")
+
     if stack.has_cluster:
         print("", *summary.format_member_table(situation.report, situation.displayed_instances), sep="\n")
         notes = (
@@ -147,6 +151,7 @@ def _print_report(
         )
         for text in filter(None, () if stack.status.way_out == WayOut.FINISH_DELETION else notes):
             print(f"\n{text}")
+
     print_problems_and_advice(account, name, verdict)
     return 0 if _has_settled(verdict, arguments) else 1
 
@@ -195,6 +200,7 @@ def _observe_until_healthy(
     last_headline = ""
     progress = ProgressPrinter(account)
     outage_timeout = 0.0  # Without a network, the first observation fails at once.
+
     while True:
         stack, situation, failures = outages.read_through_outage(
             lambda: _observe_once(account, name, for_scripts=arguments.json), outage_timeout
@@ -202,6 +208,7 @@ def _observe_until_healthy(
         verdict = judge_cluster(
             dataclasses.replace(situation, options=read_global_options(arguments).format_target())
         )
+
         seconds_left = deadline - time.monotonic()
         if (
             _has_settled(verdict, arguments)
@@ -211,6 +218,7 @@ def _observe_until_healthy(
             if last_headline:
                 progress.print_new_steps(stack)
             return stack, verdict, failures
+
         progress.print_new_steps(stack)  # The headline already shows the effect of these steps.
         headline = summary.format_health_headline(name, verdict)
         if headline != last_headline:
@@ -218,6 +226,7 @@ def _observe_until_healthy(
                 f"Waiting for up to {seconds_left:.0f} s more ({stack.status}). {headline}", file=sys.stderr
             )
         last_headline = headline
+
         outage_timeout = min(outages.OUTAGE_TIMEOUT_SECONDS, seconds_left)
         time.sleep(min(WAIT_INTERVAL_SECONDS, seconds_left))
 

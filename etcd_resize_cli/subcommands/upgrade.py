@@ -39,10 +39,12 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     stack = require_updatable(get_cluster_stack(account, name))
     upgrade_checks.check_no_custom_etcd_source(stack)
     changer = build_changer_with_role(account, stack, arguments)
+
     current = stack.get_output("EtcdVersion")
     upgrade_path = versions.plan_upgrade_steps(
         current, arguments.versions or [upgrade_checks.find_newest_patch_release(current)]
     )
+
     if not upgrade_path:
         changer.echo(f"{name} runs etcd {current} already.")
         is_stranded = upgrade_checks.are_all_voters_stranded(account, stack)
@@ -60,11 +62,13 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         else:
             warn_about_ignored_stack_options(arguments, "the stack needs no update")
         return 0
+
     upgrade_checks.check_v2_api_unused(account, stack, upgrade_path[-1], changer.echo)
     upgrade_path = [
         upgrade_checks.append_checksum_to_version_if_needed(account, stack, version, changer.echo)
         for version in upgrade_path
     ]
+
     path_text = " → ".join([current, *(version.partition("#")[0] for version in upgrade_path)])
     changer.echo(
         f"{name}: etcd {path_text}. Each step replaces all members, whose new instances boot together."
@@ -72,6 +76,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if warning := releases.describe_untested_version(upgrade_path[-1].lower()):
         changer.echo(f"Warning: {warning}")
     changer.announce(risks.describe_upgrade_risk(stack, upgrade_path[-1]))
+
     for number, version in enumerate(upgrade_path, 1):
         plan = f"Step {number} of {len(upgrade_path)}: etcd {version.partition('#')[0]}"
         changed = {"EtcdVersion": version, **replacement.build_replacement_parameters(account, stack, ())}
@@ -80,6 +85,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         if updated is None:  # A dry run previews only the first step.
             break
         stack = updated
+
     return 0
 
 

@@ -27,8 +27,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_credential_store_options(
         add, "a new or empty secret in Secrets Manager for the password, and the certificate's files"
     )
+
     action("list", "list the users, and what each can read and write")
     action("remove", "remove a user; its keys stay").add_argument("user", metavar="NAME")
+
     for name, description in (
         ("enable-auth", "enable authentication, so that etcd refuses clients without a user"),
         ("disable-auth", "disable authentication; the users are kept"),

@@ -31,6 +31,7 @@ def check_new_keys(
     """Yield a problem if a key comes with the update from an earlier release, or if it would protect nothing."""
     if before and SNAPSHOT_KEY_PARAMETER not in before:
         yield from filter(None, [describe_key_in_upgrade(values)])
+
     for name in KEY_PARAMETERS:
         key = values.get(name, "")
         # A key that AWS manages can be used only in its own account.

@@ -57,12 +57,14 @@ def run_preflight_checks(
     """
     before = StackParameters(before)
     values = StackParameters(before or get_parameter_defaults()) | requested
+
     if not before:
         snapshots.check_snapshot_format(account, values.restore_from)
     if not values.keys() >= REQUIRED_PARAMETERS:  # The stack uses a custom template.
         return
     if not values.has_size:  # CloudFormation refuses this, and names the allowed values
         return
+
     obstacles = _run_checks(
         account,
         name,
@@ -76,6 +78,7 @@ def run_preflight_checks(
     shortages = _check_account_limits(account, name, values, before, command_line)
     if obstacles := obstacles + (shortages if enforce_quota else []):
         raise CommandError("\n".join(obstacles))
+
     headroom = partial(_check_vcpu_headroom, command_line=command_line)
     quota_warnings = shortages or _run_checks(account, name, values, before, headroom)
     for warning in (
@@ -96,15 +99,18 @@ def collect_preflight_warnings(account: Account, name: str, requested: Mapping[s
     with suppress(BotoCoreError, ClientError):
         if (stack := find_stack(account, name)) and stack.was_created:
             return []
+
     network_checks = (_check_instance_type_in_zones, _check_dns_conflicts) if "VpcId" in requested else ()
     values = StackParameters(get_parameter_defaults()) | requested
     before = StackParameters()
+
     try:
         check_new_stack_settings(name, requested)
     except (InvalidRequest, Refused) as error:
         return [f"Warning: {error}"]
     if not values.has_size:
         return []
+
     headroom = partial(_check_vcpu_headroom, command_line=None)
     messages = _check_account_limits(account, name, values, before, None)
     messages = messages or _run_checks(account, name, values, before, headroom)
@@ -174,6 +180,7 @@ def _check_vcpu_quota(
         demand = quota.compute_instances_to_launch(before, values)
     except ValueError:  # CloudFormation refuses a malformed parameter, and says which one it is
         return
+
     usage = quota.read_vcpu_quota_usage(account, name, demand) if demand.launched_instance_count else None
     if usage and not quota.fits_into_vcpu_quota(demand, usage):
         # An existing cluster may need its memory and processors, so only a new one is offered a smaller type.
@@ -191,10 +198,12 @@ def _check_vcpu_headroom(
     """Yield a problem if, after the change, the vCPU quota is too small to replace all members at once."""
     if all(values.get(key) == before.get(key) for key in ("ClusterSize", "InstanceType", "RefreshDays")):
         return
+
     size = values.size
     previous_size = len(before.member_names)
     if size < previous_size:  # The members that leave still run, so the usage says little about later.
         return
+
     demand = quota.Demand(values.instance_type, size, previous_size, replaced=())
     usage = quota.read_vcpu_quota_usage(account, name, demand)
     if usage and (warning := quota.describe_low_vcpu_headroom(demand, usage, command_line)):
@@ -209,17 +218,20 @@ def _check_instance_type_in_zones(
         values, before, "SubnetIds", "InstanceType", "ClusterSize"
     ):
         return
+
     ec2 = account.client("ec2")
     instance_type = values.instance_type
     zones = networks.list_zones_offering_instance_type(account, instance_type)
     size = values.size
     current_size = len(before.member_names)
     subnets = values.subnets
+
     first_new_index = (
         0 if _has_any_parameter_changed(values, before, "SubnetIds", "InstanceType") else current_size
     )
     used = sorted({subnets[number % len(subnets)] for number in range(first_new_index, size)})
     described = ec2.describe_subnets(SubnetIds=used)["Subnets"] if used else []
+
     if unsupported_subnets := [subnet for subnet in described if subnet["AvailabilityZone"] not in zones]:
         places = ", ".join(
             f"{subnet['AvailabilityZone']} ({subnet['SubnetId']})" for subnet in unsupported_subnets
@@ -237,11 +249,13 @@ def _check_size_survives_zone_loss(
     is_new_size = _has_any_parameter_changed(values, before, "ClusterSize") and values.size in MEMBER_NUMBERS
     if not is_new_size or values.existing_endpoints or len(set(values.subnets)) < MIN_FAULT_TOLERANT_VOTERS:
         return
+
     described = account.client("ec2").describe_subnets(SubnetIds=sorted(set(values.subnets)))["Subnets"]
     zones_by_subnet = {subnet["SubnetId"]: subnet["AvailabilityZone"] for subnet in described}
     *zones, next_zone = (
         zones_by_subnet.get(subnet, "") for subnet in islice(cycle(values.subnets), values.size + 1)
     )
+
     if (remedy := suggest_safer_size(zones, next_zone)) and not (
         before and _has_foreign_voters(account, name)
     ):
@@ -294,6 +308,7 @@ def _check_dns_conflicts(
     keeps_domain = domain == before.resolve_domain(name)
     if values.hosted_zone_id or not domain or (keeps_domain and not before.hosted_zone_id):
         return
+
     for zone in list_private_zones(account.client("route53"), values.vpc_id, account.region):
         remedy = f"set another Domain, like Domain=etcd.{domain}"
         has_own_records = keeps_domain and zone.id == before.hosted_zone_id
@@ -306,6 +321,7 @@ def _check_dns_conflicts(
             text = f"the stack's zone {domain} would hide {hidden[0]} of the zone {zone.name} from the VPC"
         else:
             continue
+
         if not _is_hosted_zone_of_failed_stack(account, name, zone.id):
             yield Problem("refused", text, remedy)
 

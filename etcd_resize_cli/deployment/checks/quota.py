@@ -109,9 +109,11 @@ def read_vcpu_quota_usage(account: Account, stack_name: str, demand: Demand) -> 
     """
     if not STANDARD_FAMILY_PATTERN.match(demand.instance_type):
         return None
+
     response = account.client("service-quotas").get_service_quota(ServiceCode="ec2", QuotaCode=QUOTA_CODE)
     if (quota := response.get("Quota", {}).get("Value")) is None:
         return None
+
     ec2 = account.client("ec2")
     # Stopped instances use no quota. Spot instances and dedicated hosts have quotas of their own.
     running = [
@@ -121,6 +123,7 @@ def read_vcpu_quota_usage(account: Account, stack_name: str, demand: Demand) -> 
         and "InstanceLifecycle" not in instance
         and instance.get("Placement", {}).get("Tenancy") != "host"
     ]
+
     types = sorted({demand.instance_type, *(instance["InstanceType"] for instance in running)})
     vcpus = {
         described["InstanceType"]: described.get("VCpuInfo", {}).get("DefaultVCpus")
@@ -128,6 +131,7 @@ def read_vcpu_quota_usage(account: Account, stack_name: str, demand: Demand) -> 
     }
     if not all(vcpus.get(name) for name in types):
         return None
+
     by_cluster = by_others = 0
     for instance in running:
         owner = parse_tags(instance).get("aws:cloudformation:stack-name", "")
@@ -135,6 +139,7 @@ def read_vcpu_quota_usage(account: Account, stack_name: str, demand: Demand) -> 
             by_others += vcpus[instance["InstanceType"]]
         elif demand.previous_size:  # What a failed creation has left is deleted before the next attempt.
             by_cluster += vcpus[instance["InstanceType"]]
+
     return Usage(account.region, int(quota), by_cluster, by_others, vcpus[demand.instance_type])
 
 
@@ -204,6 +209,7 @@ def check_free_plan(
         return ""
     if account_plan.read_account_plan(account) != "free":
         return ""
+
     eligible = account_plan.list_free_plan_types(account)
     layout = ""
     candidates = {
@@ -216,6 +222,7 @@ def check_free_plan(
             if usage := read_vcpu_quota_usage(account, stack_name, replace(demand, instance_type=name)):
                 room = usage.free_vcpus // usage.per_instance
         layout = _suggest_layout(demand, room, command_line, name)
+
     advice = layout or "Choose an InstanceType from this list that has the architecture of the image."
     return (
         f"This account is on AWS's Free plan, which cannot launch {demand.instance_type}. It allows only these"
@@ -246,6 +253,7 @@ def describe_vcpu_shortage(
         change = f"ClusterSize={demand.size}"
         size = _round_down_to_odd(demand.previous_size + usage.free_vcpus // usage.per_instance)
         alternative = f"There is room for ClusterSize={size}." if size > demand.previous_size else ""
+
     needed = f"{demand.launched_instance_count * usage.per_instance} {'more ' if demand.previous_size else ''}vCPUs"
     reason = " The old instances run until the new ones have joined." if demand.replaced else ""
     shortage = (
@@ -256,6 +264,7 @@ def describe_vcpu_shortage(
         f"{'Or request' if alternative else 'Request'} a quota that also allows later replacements and upgrades, and"
         f" try again when AWS has granted it:\n  {_format_quota_increase_command(demand, usage, command_line)}"
     )
+
     return "\n".join(filter(None, (shortage, alternative, request)))
 
 
@@ -287,12 +296,14 @@ def _suggest_smaller_cluster(
     fewer_members = _suggest_layout(demand, usage.free_vcpus // usage.per_instance, command_line)
     if not one_vcpu_type or usage.per_instance == 1 or not usage.free_vcpus:
         return fewer_members
+
     name = one_vcpu_type.name
     smaller_instances = _suggest_layout(
         demand, usage.free_vcpus, command_line, name, ", which has one vCPU and 2 GiB of memory"
     )
     if one_vcpu_type.is_allowed:
         return smaller_instances
+
     if one_vcpu_type.is_allowed is None:
         lines = [
             smaller_instances,
@@ -304,6 +315,7 @@ def _suggest_smaller_cluster(
             f"This account is on AWS's Free plan, which cannot launch a type with one vCPU, such as {name}.",
             fewer_members,
         ]
+
     return "\n".join(filter(None, lines))
 
 
@@ -325,6 +337,7 @@ def _suggest_layout(
     """
     if not room:
         return ""
+
     overrides = {}
     description = []
     verdict = ""
@@ -336,6 +349,7 @@ def _suggest_layout(
         overrides["ClusterSize"] = str(size)
         description.append(f"{size} members" if size > 1 else "one member, which tolerates no failure")
         verdict = f"The vCPU quota has no room for {demand.size} members. "
+
     introduction = f"{verdict}The cluster fits with {', and with '.join(description)}"
     if command_line:
         return f"{introduction}:\n  {command_line.format_with_parameters(overrides)}"

@@ -11,6 +11,7 @@ def require_no_termination_protection(stack: Stack, options: str = "") -> None:
     """Raise CommandError if the stack is protected. ``options`` has the user's global options."""
     if not stack.has_termination_protection:
         return
+
     unprotect, protect = (build_protection_action(stack.root_name, enabled=value) for value in (False, True))
     if stack.root_id:
         raise CommandError(

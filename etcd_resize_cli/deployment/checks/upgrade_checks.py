@@ -82,12 +82,14 @@ def append_checksum_to_version_if_needed(
         or name in (releases.ARCHIVE_CHECKSUMS if install_method == "archive" else releases.IMAGE_DIGESTS)
     ):
         return version
+
     if install_method == "image":
         image = f"{releases.IMAGE_NAME}:v{name}"
         raise CommandError(
             f"etcd publishes no digest of its image {image}. Read it with docker buildx imagetools inspect {image},"
             f" then run etcd-resize upgrade {name}#sha256=<the digest>"
         )
+
     source = f"{releases.RELEASE_URL_TEMPLATE.format(version=name)}/{releases.CHECKSUMS_FILE}"
     checksums_by_architecture = published.fetch_checksums(name)
     architecture = replacement.get_cpu_architecture(account, stack)
@@ -96,5 +98,6 @@ def append_checksum_to_version_if_needed(
             f"{source} has no archive for Linux on {architecture or 'the unknown architecture of the members'}:"
             f" run etcd-resize upgrade {name}#sha256=<the checksum>"
         )
+
     echo(f"The sha256 of etcd {name} for {architecture} is from {source}")
     return f"{name}#sha256={checksums_by_architecture[architecture]}"

@@ -133,15 +133,18 @@ def estimate_member_and_snapshot_costs(parameters: StackParameters) -> Iterator[
     instance = parameters.instance_type
     price = (get_hourly_price(instance) or 0.0) * HOURS_PER_MONTH
     yield f"instances, `{instance}`, ${price:.2f} each", size * price
+
     volume = parameters.volume_gib * VOLUME_GB_PRICE
     yield f"volumes of {parameters.volume_gib} GiB, ${volume:.2f} each", size * volume
     if parameters.public_addresses == "on":
         yield _build_unit_cost_item("public addresses", PUBLIC_IPV4_PRICE, size)
+
     limit = compute_max_snapshot_age(parameters.snapshot_rate, 0)
     snapshots_per_day = 86400 * MAX_SNAPSHOT_AGE_INTERVALS / limit if limit else 0
     yield from estimate_snapshot_costs(parameters, snapshots_per_day)
     if parameters.snapshot_key:
         yield "requests for SnapshotKeyArn", estimate_snapshot_key_cost(snapshots_per_day)
+
     has_own_zone = parameters.domain != "off" and not parameters.hosted_zone_id
     yield "a KMS key and a hosted zone", KMS_KEY_PRICE * parameters.has_tls + HOSTED_ZONE_PRICE * has_own_zone
 
@@ -180,6 +183,7 @@ def estimate_monitoring_costs(parameters: StackParameters, watch_resources: Temp
         for resource in watch_resources.values()
         if conditions.get(resource.get("Condition"), True)
     ]
+
     metrics = build_metrics(build_sample_health_report(size))
     yield _build_unit_cost_item(
         "custom metrics",
@@ -191,6 +195,7 @@ def estimate_monitoring_costs(parameters: StackParameters, watch_resources: Temp
         yield _build_unit_cost_item(
             "dashboard", DASHBOARD_PRICE, resource_types.count("AWS::CloudWatch::Dashboard")
         )
+
     yield _estimate_function_cost(
         "the health function, once a minute",
         watch_resources["ClusterHealth"]["Properties"]["MemorySize"],
@@ -203,11 +208,13 @@ def estimate_monitoring_costs(parameters: StackParameters, watch_resources: Temp
         MINUTES_PER_MONTH,
         REPORT_BILLED_SECONDS,
     )
+
     check = CHECK_GIGABYTE_SECONDS
     yield (
         f"the snapshot check function, once a day: {check:g} GB-seconds",
         30 * check * LAMBDA_GB_SECOND_PRICE,
     )
+
     requests = (
         GETS_PER_REPORT * S3_GET_PRICE
         + LISTS_PER_REPORT * S3_LIST_PRICE
@@ -226,6 +233,7 @@ def build_sample_health_report(size: int) -> HealthCheck:
         DesiredMember(Identity("etcd", f"etcd-{number}", f"10.0.0.{number}"), f"i-{number}")
         for number in range(1, size + 1)
     ]
+
     health = Health(serving=True, reachable=True, leader=1, read_seconds=0.001)
     view = tuple(
         Member(
@@ -237,6 +245,7 @@ def build_sample_health_report(size: int) -> HealthCheck:
         )
         for number, member in enumerate(desired_members, 1)
     )
+
     return build_report(
         Observations(
             "etcd",

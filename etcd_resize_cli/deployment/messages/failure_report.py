@@ -46,6 +46,7 @@ def explain_cancelled_update(account: Account, stack: Stack, failures: list[Stac
     """
     if not failures or failures[-1].message != UPDATE_CANCELLED_MESSAGE:
         return ""
+
     cancelled_at = failures[-1].at
     with denials.skip_on_error("read the log of the cancelled update"):
         operations = iter_operation_start_times_and_failures(account.client("cloudformation"), stack.id)
@@ -57,11 +58,13 @@ def explain_cancelled_update(account: Account, stack: Stack, failures: list[Stac
                 started_at = start.timestamp()
                 break
             ended_at = start.timestamp()
+
         events = fetch_log_events(
             account, stack, "resize", started_at, filterPattern=f'"{DIAGNOSIS_LOG_PREFIX}"'
         )
         if messages := [event["message"] for event in events if event["timestamp"] / 1000 < ended_at]:
             return f"The update had reported that {messages[-1].partition(DIAGNOSIS_LOG_PREFIX)[2].strip()}"
+
     return ""
 
 
@@ -87,6 +90,7 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
             lambda event: not is_operation_start(event),
             iter_stack_events(account.client("cloudformation"), stack),
         )
+
         for event in events:
             is_kept = (event["ResourceType"], event["ResourceStatus"]) == (
                 "AWS::S3::Bucket",
@@ -119,12 +123,14 @@ def format_failures(
     """Format each failure with its time, stack and resource. Add a remedy that suits the ``status`` and ``kind``."""
     is_partly_deleted = StackStatus(status).way_out in {WayOut.FINISH_DELETION, WayOut.DELETE_AND_RECREATE}
     table = [advice for advice in AWS_ERROR_ADVICE if not (advice.needs_intact_stack and is_partly_deleted)]
+
     lines = []
     for failure in failures:
         lines += [
             f"{failure.at.astimezone():%Y-%m-%d %H:%M:%S}  {failure.stack} {failure.resource}".rstrip(),
             failure.message,
         ]
+
         entries = table
         if missing and failure in missing.denied_calls:
             entries = [
@@ -134,4 +140,5 @@ def format_failures(
             entries = [advice.adapt_to_foreign_template() for advice in entries]
         if hint := look_up_remedy(failure.message, entries).remedy.strip():
             lines.append(f"What to do: {hint}")
+
     return "\n".join(lines)

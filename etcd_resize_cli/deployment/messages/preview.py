@@ -41,10 +41,12 @@ def summarize_changes(
     ]
     if before and before.trusted_ca_numbers != after.trusted_ca_numbers:
         yield "restarted, one after the other: the etcd of each member, to load the new certificate authorities"
+
     for name in sorted(name for name in after if before and before.get(name) != after[name]):
         scope_note = ", for new members only" if name in NEW_MEMBER_ONLY_PARAMETERS else ""
         yield f"{name}: {before.get(name, 'none') or 'empty'} → {after[name] or 'empty'}{scope_note}"
     yield from describe_key_changes(before, after)
+
     remaining = [
         change
         for change in changes
@@ -84,6 +86,7 @@ def format_cost_estimate(
     stages = [
         StackParameters(defaults) | parameters for parameters in ([before, after] if before else [after])
     ]
+
     totals = []
     omissions = ""
     if any(values.snapshot_rate.startswith("cron") for values in stages):
@@ -93,6 +96,7 @@ def format_cost_estimate(
         omissions += f" Scheduled snapshots are not included: add ${price:.2f} for each snapshot per day."
     if any(values.snapshot_copy_bucket for values in stages):
         omissions += " The copies in SnapshotCopyBucket are not included."
+
     for values in stages:
         if costs.get_hourly_price(values.instance_type) is None:
             return f"the price of {values.instance_type} is not known here"
@@ -101,6 +105,7 @@ def format_cost_estimate(
             *costs.estimate_monitoring_costs(values, watch_template["Resources"]),
         ]
         totals.append(f"${sum(dollars for _, dollars in rows):.0f}")
+
     return (
         f"estimated price of a month, without traffic: {' → '.join(totals)}, for a database of 1 GB"
         f" at the prices of us-east-1.{omissions}"
@@ -160,6 +165,7 @@ def _describe_member_changes(
         if (match := MEMBER_LOGICAL_ID_PATTERN.fullmatch(change["LogicalResourceId"]))
     }
     replaced_numbers = find_replaced_member_numbers(before, after, actions)
+
     numbers_by_change = {
         "joining": [number for number, action in actions.items() if action == "Add"],
         "leaving": [number for number, action in actions.items() if action == "Remove"],
@@ -167,6 +173,7 @@ def _describe_member_changes(
             number for number, action in actions.items() if action == "Modify" and number in replaced_numbers
         ],
     }
+
     # Any change of the members reconciles the whole cluster with the stack.
     if absent and (changed := {number for numbers in numbers_by_change.values() for number in numbers}):
         numbers_by_change["rejoining"] = [
@@ -174,6 +181,7 @@ def _describe_member_changes(
             for number in range(1, after.size + 1)
             if number not in changed and after.format_member_name(number) in absent
         ]
+
     return [
         f"{reason}: " + ", ".join(map(after.format_member_name, sorted(numbers)))
         for reason, numbers in numbers_by_change.items()

@@ -140,6 +140,7 @@ def describe_discovery_risk(stack: Stack, requested: Mapping[str, str], state: S
     """
     if state and state.external_endpoints:
         return  # The members outside the stack stay.
+
     domain = (stack.parameters | requested).resolve_domain(stack.name)
     endpoints = stack.outputs.get("ClientEndpoints", "")
     if (
@@ -154,6 +155,7 @@ def describe_discovery_risk(stack: Stack, requested: Mapping[str, str], state: S
         cause = "may advertise no DNS name that outlives them"
     else:
         return
+
     yield (
         f"The current members {cause}, so afterwards restart each program that takes its endpoints from etcd only"
         f" once, like Vault ({DISCOVERY_HELP})."

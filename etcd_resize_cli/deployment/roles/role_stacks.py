@@ -73,11 +73,13 @@ def list_isolation_warnings(account: Account, role: ServiceRole) -> Iterator[str
             f"Warning: the default service role {ROLE_NAME} exists. Whoever can deploy a stack with it can still reach"
             f" the stacks that begin with {role.prefix}. Delete it when no stack uses it any more."
         )
+
     if not role.has_generated_boundary:
         yield (
             f"Warning: the functions get the permissions boundary {role.boundary}. They are confined to the prefix"
             " only as far as that policy confines them."
         )
+
     stacks, errors_by_region = _find_stacks(
         account, lambda stack: stack["StackName"].startswith(role.prefix) and stack.get("RoleARN") != role.arn
     )
@@ -108,14 +110,17 @@ def create_or_update_role(
         for key, value in template["Parameters"].items()
         if key != TEMPLATE_PREFIX_PARAMETER
     }
+
     requested = parameters.parse_assignments(assignments, declared)
     parameters.check_characters(requested, template["Parameters"])
+
     if role and not (requested or tags) and role.revision >= get_bundled_role_revision():
         return role
     if role and role.revision > get_bundled_role_revision():
         raise CommandError(f"the role {name} is newer than this release: install the newest etcd-resize")
     if prefix and not role:
         require_unused_prefix(account, prefix)
+
     role_account = account.with_region(role.region) if role else account
     stack = find_stack(role_account, role.stack_id if role else format_role_stack_name(prefix))
     if stack:
@@ -123,9 +128,11 @@ def create_or_update_role(
     if stack and stack.status.is_creation_rolled_back:
         _delete_role_stack(role_account, stack.id)
         stack = None
+
     echo(f"{'updating' if stack else 'creating'} the service role {name}, which takes half a minute")
     if role and (requested or tags) and role.revision < get_bundled_role_revision():
         echo("This also updates the role's permissions to those of this release.")
+
     # If the role was deleted by hand, CloudFormation still considers it complete. Remove it from the template
     # first, so that the next update recreates it. Keep the boundary, which all clusters need in the meantime.
     if stack and describe_role(account, prefix) is None:
@@ -133,6 +140,7 @@ def create_or_update_role(
         body["Resources"] = {"Boundary": template["Resources"]["Boundary"]}
         _deploy_role_stack(role_account, stack, prefix, requested, json.dumps(body))
         requested = {}
+
     _deploy_role_stack(role_account, stack, prefix, requested, tags=tags)
     new_role = find_service_role(account, prefix)
     assert new_role  # noqa: S101 - its stack is complete
@@ -237,6 +245,7 @@ def _deploy_role_stack(
     }
     if tags:
         arguments["Tags"] = format_tags({**parse_tags(stack.options if stack else {}), **tags})
+
     if stack is None:  # All clusters need this stack, so protect it against accidental deletion.
         name = format_role_stack_name(prefix)
         created = client.create_stack(StackName=name, EnableTerminationProtection=True, **arguments)
@@ -249,6 +258,7 @@ def _deploy_role_stack(
         except WaiterError as error:
             raise CommandError(explain_last_failure(account, stack_id)) from error
         return
+
     # A waiter of boto3 could report the result of the previous operation.
     watcher = StackWatcher(account, stack)
     try:

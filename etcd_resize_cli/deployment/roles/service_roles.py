@@ -75,13 +75,16 @@ def choose_service_role(
         return RoleChoice(requested_role)
     if stack and stack.options.get("RoleARN") and not requested_role:
         return RoleChoice()
+
     corrections = {} if stack else _correct_parameters_of_another_role(role, requested)
     if role is None:
         return RoleChoice("", corrections, CREATE_DEFAULT_ROLE_ADVICE)
+
     current_boundary = (
         stack.parameters if stack else StackParameters(requested) | corrections
     ).permissions_boundary
     missing_parameters = corrections | ({} if current_boundary else {BOUNDARY_PARAMETER: role.boundary})
+
     remark = ""
     if current_boundary not in {"", role.boundary}:
         remark = f"The role {role.name} is only for stacks with {BOUNDARY_PARAMETER}={role.boundary}"
@@ -91,6 +94,7 @@ def choose_service_role(
             )
     elif stack and missing_parameters:
         remark = "The next etcd-resize deploy gives it the role of this account"
+
     return RoleChoice("" if remark else role.arn, missing_parameters, remark)
 
 
@@ -156,11 +160,13 @@ def _require_within_reach(role: ServiceRole, values: Mapping[str, str]) -> None:
     )
     if not unreachable:
         return
+
     entries: dict[str, list[str]] = {}
     for _, role_parameter, entry in unreachable:
         entries.setdefault(role_parameter, list(role.named_resources.get(role_parameter, ()))).append(entry)
     assignments = [f"{name}={','.join(dict.fromkeys(items))}" for name, items in entries.items()]
     command = f"{ROLE_COMMAND} {format_command('--prefix', role.prefix, *assignments)}"
+
     denied = ", ".join(f"{name}={values[name]}" for name, _, _ in unreachable)
     raise CommandError(
         f"the service role {role.name} does not allow {denied}. Ask an administrator to run this first:\n  {command}",
@@ -187,10 +193,12 @@ def choose_service_role_and_prepare_stack(
     created_stack = stack if stack and stack.was_created else None
     failed_stack = None if created_stack else stack or find_deleted_failed_stack(account, changer.name)
     current_role = created_stack.options.get("RoleARN", "") if created_stack else ""
+
     if created_stack:
         if requested_values.get(PREFIX_PARAMETER, prefix := get_role_prefix(created_stack)) != prefix:
             raise _build_move_error(created_stack)
         requested_values |= {PREFIX_PARAMETER: prefix} if prefix else {}
+
     try:
         role = _find_role_for_change(changer, created_stack)
     except ClientError as error:  # The role may exist although the user cannot read it.
@@ -205,6 +213,7 @@ def choose_service_role_and_prepare_stack(
                 f"To use one, choose another name with --stack, because {describe_served_names(prefixes)}"
             )
             choice = replace(choice, remark=remark)
+
         if role and (
             role.arn == (choice.role or current_role)
             or (created_stack and role.is_boundary_used_by_stack(created_stack))
@@ -214,6 +223,7 @@ def choose_service_role_and_prepare_stack(
             changed = dict(item for item in values.items() if item not in unchanged)
             _require_within_reach(role, changed)
             kms_keys.require_role_allows_keys(account, role, changed)
+
     if created_stack and choice.parameters and requested is not None and not changer.dry_run:
         changer.echo(
             f"{changer.name}: first, its functions get the boundary that the role {ROLE_NAME} requires."
@@ -225,6 +235,7 @@ def choose_service_role_and_prepare_stack(
         ):
             replace(changer, role="").update(created_stack, {**choice.parameters, **image})
         return choose_service_role_and_prepare_stack(changer, requested)
+
     if choice.remark:
         changer.echo(format_no_role_warning(account.get_seconds_until_credentials_expire(), choice.remark))
     return replace(changer, role=choice.role), {

@@ -27,6 +27,7 @@ def describe_client_steps(summary: LeaseSummary | None, *, had_users: bool = Fal
     the cluster as it is now.
     """
     yield from _describe_logins(summary, had_users=had_users)
+
     if summary and summary.paused_prefixes:
         yield (
             f"The Patroni clusters {format_names(summary.paused_prefixes)} will be paused, so that no outdated"
@@ -35,11 +36,13 @@ def describe_client_steps(summary: LeaseSummary | None, *, had_users: bool = Fal
         )
         yield from patroni_steps.describe_steps_before_pause()
         yield f"The remaining steps are printed when etcd is back. See also etcd-resize help {PATRONI_PAGE}"
+
     if unpaused := _find_unpaused_prefixes(summary):
         yield f"The Patroni clusters {format_names(unpaused)} will not be paused."
         yield "An outdated PostgreSQL can become their primary. To lose no row, this order is required:"
         yield from patroni_steps.describe_start_of_safe_order()
         yield f"The remaining steps are printed when etcd is back. See also etcd-resize help {SAFE_ORDER_PAGE}"
+
     yield from _describe_unknown_patroni_clusters(summary)
 
 
@@ -51,6 +54,7 @@ def describe_remaining_client_steps(
     The arguments are those of ``describe_client_steps``.
     """
     yield from _describe_logins(summary, had_users=had_users)
+
     if summary and summary.paused_prefixes:
         yield f"The Patroni clusters {format_names(summary.paused_prefixes)} are paused, and may be read-only."
         yield from patroni_steps.describe_steps_after_pause(summary.paused_prefixes)
@@ -60,10 +64,12 @@ def describe_remaining_client_steps(
             "Do not start or restart a node in any other way, because a former primary can take over, and rows are"
             f" then lost. Scripts need the same steps. See etcd-resize help {PATRONI_PAGE}"
         )
+
     if unpaused := _find_unpaused_prefixes(summary):
         yield f"The Patroni clusters {format_names(unpaused)} are not paused. Finish the required order:"
         yield from patroni_steps.describe_end_of_safe_order(unpaused)
         yield f"For all steps, see etcd-resize help {SAFE_ORDER_PAGE}"
+
     yield from _describe_unknown_patroni_clusters(summary)
 
 

@@ -69,6 +69,7 @@ def describe_leases(lease_summary: LeaseSummary, leases: str) -> Iterator[str]:
             else f"You chose --leases {leases}."
         )
         yield f"Leases: {lease_summary.revoked:,} are revoked with their keys, {lease_summary.kept:,} stay. {rule}"
+
     if lease_summary.prefixes:
         yield f"  {'revoked':>9}  {'stay':>9}  prefix"
         for prefix_counts in lease_summary.prefixes[:MAX_NAMES_SHOWN]:
@@ -95,12 +96,14 @@ def describe_restore(
         yield f"These users are not in the snapshot, and will be deleted: {names}. {ADD_USERS_ADVICE}"
     elif users and vanishing_users is None:
         yield f"The users could not be compared. Any that the snapshot lacks will be deleted. {ADD_USERS_ADVICE}"
+
     yield from (
         describe_leases(preview.lease_summary, leases)
         if preview and preview.lease_summary
         else [OLD_RELEASE_WARNING]
     )
     yield f"All writes since the snapshot are lost.{_advise_on_watchers(version)}"
+
     early_snapshot_text = "is taken while clients still write, and lacks the writes of the last seconds"
     if preview is None:
         yield f"If the cluster answers, there is a last snapshot. It {early_snapshot_text}."
@@ -137,9 +140,11 @@ def describe_quorum_recovery(
         )
         yield OLD_RELEASE_WARNING
         return
+
     best_source, *others = preview.sources
     alternative = next((source for source in others if bool(source.member) != bool(best_source.member)), None)
     unknown_revision = [source for source in preview.sources if source.member and not source.revision]
+
     yield (
         "The cluster continues from the newest data, which is known once the members have stopped:"
         if unknown_revision
@@ -150,10 +155,12 @@ def describe_quorum_recovery(
         if source == alternative or source.problem or source in unknown_revision:
             is_undecided = source in unknown_revision or best_source in unknown_revision
             yield f"  {'or' if is_undecided else 'not'} {_describe_recovery_source(source)}"
+
     unusable_members = preview.unusable_members or ()
     yield from (f"  not {_describe_recovery_source(member)}" for member in unusable_members)
     if alternative is None and (best_source.member or not unusable_members):
         yield "  There is no usable snapshot." if best_source.member else "  No member has its data any more."
+
     if preview.lease_summary:
         yield from describe_leases(preview.lease_summary, leases)
     unread_members = [source.member for source in (best_source, *unknown_revision) if source.member]
@@ -167,6 +174,7 @@ def describe_quorum_recovery(
             f"If the cluster continues from {unread_members[0]}, no lease can be revoked, because {reason},"
             f" {LEASES_KEPT_WARNING}."
         )
+
     if names := [member.member for member in unusable_members]:
         yield f"Writes that only {', '.join(names)} had are lost."
     loss_warning = (

@@ -43,9 +43,11 @@ def describe_plan(plan: PrefixRestorePlan, *, overwrite: bool) -> Iterator[str]:
     }
     for category, text in compared.items():
         yield from _describe_tally(plan.get_tally(category), text)
+
     for category, text in SKIPPED_CATEGORY_TEXTS.items():
         if (tally := plan.get_tally(category)).count:
             yield from _describe_tally(tally, text)
+
     if plan.write_count:
         yield NOT_ATOMIC_NOTICE
     if overwrite and plan.get_tally("different").count:

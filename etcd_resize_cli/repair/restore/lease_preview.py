@@ -29,6 +29,7 @@ def download_snapshot_and_print_lease_preview(
     """
     bucket, key = parse_s3_uri(uri)
     echo("Reading the snapshot, for its leases.")
+
     summary = None
     try:
         with tempfile.TemporaryFile() as file:
@@ -43,6 +44,7 @@ def download_snapshot_and_print_lease_preview(
         echo(
             f"Its leases cannot be counted here ({error}). The stack treats them as RestoreLeases={leases} says."
         )
+
     lease_lines = confirmation.describe_leases(summary, leases) if summary else ()
     for line in (*lease_lines, *client_advice.describe_client_steps(summary)):
         echo(line)

@@ -124,8 +124,10 @@ class PrefixRestoreRun:
         with self._console.status("checking the cluster") as spinner:
             response = send_request(self._account, self._stack, self._request)
             plan = response["Plan"]
+
             spinner.update("copying the snapshot")
             self._copy_snapshot()
+
             self._console.print(
                 f"Comparing the keys under {format_key(self._prefix)} in {self._stack.name} with {self._request.source}"
             )
@@ -137,6 +139,7 @@ class PrefixRestoreRun:
                     self._account, self._stack, replace(self._request, action="compare", plan=plan)
                 )
                 plan = response["Plan"]
+
         return plan, response["Obstacle"]
 
     def _copy_snapshot(self) -> None:
@@ -174,4 +177,5 @@ class PrefixRestoreRun:
             ) from interrupt
         except (BotoCoreError, ClientError, CommandError) as error:
             raise CommandError(f"{error}\n{RESUME_ADVICE}") from error
+
         return progress

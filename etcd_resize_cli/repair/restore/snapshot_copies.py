@@ -57,18 +57,21 @@ def find_snapshot_and_build_new_stack_parameters(
     bucket, key = parse_s3_uri(address)
     if key and not key.endswith("/") and not COPY_KEY_PATTERN.fullmatch(key):
         return [f"RestoreFrom={address}", *assignments]
+
     s3 = account.client("s3")
     try:
         if (region := get_bucket_region(s3, bucket)) not in {"", account.region}:
             raise CommandError(
                 f"the bucket {bucket} is in {region}, so the cluster must be, too: add --region {region}"
             )
+
         prefix = key if key.endswith("/") else key.partition(SNAPSHOTS_PREFIX)[0]
         keys = [
             entry["Key"]
             for entry in paginate(s3, "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
         ]
         snapshot = key if key in keys else find_newest_snapshot_key(f"s3://{bucket}/", prefix, keys)
+
         folder = snapshot.rpartition(SNAPSHOTS_PREFIX)[0]
         parameters_key = f"{folder}{PARAMETERS_FILE}"
         lost_parameters = (
@@ -78,12 +81,14 @@ def find_snapshot_and_build_new_stack_parameters(
         )
     except ClientError as error:
         raise CommandError(f"cannot read the bucket {bucket}: {format_aws_error(error)}") from error
+
     requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
     cluster = lost_parameters.get("ClusterName", "")
     if cluster and requested.get("ClusterName", cluster) != cluster:
         raise CommandError(
             f"s3://{bucket}/{folder} has copies of the cluster {cluster}: leave out ClusterName"
         )
+
     echo(f"The cluster starts from s3://{bucket}/{snapshot}")
     new_parameters = {
         "RestoreFrom": f"s3://{bucket}/{snapshot}",
@@ -93,12 +98,14 @@ def find_snapshot_and_build_new_stack_parameters(
         new_parameters["ExistingTlsBucketKey"] = f"{bucket}/{folder}{AUTHORITY_EXPORT_FILE}"
     elif StackParameters(lost_parameters).has_tls:
         echo("There is no copy of its certificate authority, so clients need the new client certificate.")
+
     if left_out := [
         name
         for name, value in lost_parameters.items()
         if value and name not in {*new_parameters, *REPLACEMENT_MARKER_PARAMETERS}
     ]:
         echo(f"Parameters of the lost region are left out: {', '.join(left_out)}")
+
     return [
         *(f"{name}={value}" for name, value in new_parameters.items() if name not in requested),
         *assignments,
@@ -148,6 +155,7 @@ def find_newest_snapshot_key(bucket: str, prefix: str, keys: Iterable[str]) -> s
         for key in keys
         if SNAPSHOT_KEY_PATTERN.fullmatch(key) and (timestamp := snapshot_names.extract_timestamp(key))
     }
+
     folders = sorted({key.rpartition(SNAPSHOTS_PREFIX)[0] for key in timestamps})
     if not folders:
         raise CommandError(f"{bucket}{prefix} has no snapshot of a cluster: name another bucket or folder")
@@ -156,6 +164,7 @@ def find_newest_snapshot_key(bucket: str, prefix: str, keys: Iterable[str]) -> s
         raise CommandError(
             f"{bucket}{prefix} has snapshots of several clusters, so name one of them: {folder_list}"
         )
+
     return snapshot_names.choose_newest(sorted(timestamps, key=lambda key: (timestamps[key], key)))
 
 

@@ -39,6 +39,7 @@ def delete_orphaned_member_stacks(
             for instance in list_owned_instance_ids(account, stack, parse_stack_name(nested))
         )
     ]
+
     for nested in unprotected_stacks:
         options_by_mode = {"STANDARD": build_retain_option(account, stack, nested), "FORCE_DELETE_STACK": {}}
         for mode, options in options_by_mode.items():
@@ -46,6 +47,7 @@ def delete_orphaned_member_stacks(
             client.delete_stack(StackName=nested, DeletionMode=mode, **options)
             if watcher.wait_for_completion() == StackStatus.DELETE_COMPLETE:
                 break
+
     return bool(unprotected_stacks)
 
 
@@ -75,6 +77,7 @@ def _find_member_stacks_that_failed_to_delete(
     failed = [
         summary["StackId"] for summary in summaries if not stack.was_created_after(summary["CreationTime"])
     ]
+
     excluded = {
         resource.get("PhysicalResourceId")
         for resource in list_stack_resources(client, stack.id)

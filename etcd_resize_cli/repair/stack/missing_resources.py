@@ -68,11 +68,13 @@ def remove_resources_from_template(
             return list(map(replace_references, node))
         if not isinstance(node, dict):
             return node
+
         node = {key: replace_references(value) for key, value in node.items()}
         if isinstance(text := node.get("Fn::Sub"), str):
             node["Fn::Sub"] = replace_sub_variables(text)
         elif text:
             node["Fn::Sub"] = [replace_sub_variables(text[0]), text[1]]
+
         if dependencies := node.pop("DependsOn", None):
             remaining = [
                 name
@@ -80,6 +82,7 @@ def remove_resources_from_template(
                 if name not in removed
             ]
             node |= {"DependsOn": remaining} if remaining else {}
+
         return node
 
     def replace_sub_variables(text: str) -> str:
@@ -134,6 +137,7 @@ def recreate_resources(
         resource.is_member_stack for resource in missing if resource.stack_id == stack.id
     ):
         missing = [resource for resource in missing if not resource.is_member_stack]
+
     role = {"RoleARN": stack.options["RoleARN"]} if "RoleARN" in stack.options else {}
     stack_ids = sorted({resource.stack_id for resource in missing}, key=lambda stack_id: stack_id != stack.id)
     updaters = {
@@ -142,6 +146,7 @@ def recreate_resources(
         )
         for stack_id in stack_ids
     }
+
     for stack_id, updater in updaters.items():
         updater.update_stack_without_missing_resources(
             [resource for resource in missing if resource.stack_id == stack_id and resource.physical_id]
@@ -204,6 +209,7 @@ class _TemplateUpdater:
             **template.get("Metadata", {}),
             REPAIR_METADATA_KEY: {**repair_metadata, "Resources": repair_metadata["Resources"] | types_by_id},
         }
+
         return self._upload_template(json.dumps(reduced, default=str))
 
     def restore_template(self, requested: Mapping[str, str], *, postpone_member_stacks: bool) -> None:
@@ -250,6 +256,7 @@ class _TemplateUpdater:
         Those parameters are pinned, because a newer image would make CloudFormation invoke the Lambda functions.
         """
         yield from self._stack.resolved_parameters.items()
+
         _, partition, _, region, account_id, _ = self._stack.id.split(":")
         for resource in missing:
             yield resource.logical_id, resource.physical_id

@@ -53,15 +53,18 @@ def continue_rollback(
             "aws", "cloudformation", "continue-update-rollback", "--stack-name", stack.root_name, *option
         )
         raise CommandError(f"a nested stack rolls back only with its root stack: run {command}")
+
     already_skipped = set[str]()
     while True:
         note = f", skipping the resources that cannot be rolled back: {', '.join(skipped)}" if skipped else ""
         console.print(f"The rollback of the last update continues{note}.")
+
         watcher = StackWatcher(account, stack, console)
         skip_option = {"ResourcesToSkip": skipped} if skipped else {}
         account.client("cloudformation").continue_update_rollback(StackName=stack.id, **skip_option)
         if (status := watcher.wait_for_completion()) == StackStatus.UPDATE_ROLLBACK_COMPLETE:
             return
+
         already_skipped.update(skipped)
         skipped = find_resources_to_skip(account, take_inventory(), stack)
         if status.way_out != WayOut.CONTINUE_ROLLBACK or already_skipped.issuperset(skipped):

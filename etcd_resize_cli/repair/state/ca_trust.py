@@ -45,6 +45,7 @@ class CaTrust:
             or len(self._objects.object_histories[key].versions) == 1
         ):
             return []
+
         certificate_versions = self._objects.iter_json_versions(
             self._objects.build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)
         )
@@ -52,6 +53,7 @@ class CaTrust:
             (version.last_modified, extract_blocks(content["authority"]))
             for version, content in certificate_versions
         ]
+
         return [
             version.id
             for version in find_untrusted_ca_versions(

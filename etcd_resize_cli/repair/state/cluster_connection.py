@@ -57,6 +57,7 @@ class ClusterConnection:
             and resource["ResourceType"] == STACK_RESOURCE_TYPE
             and resource.get("PhysicalResourceId")  # a nested stack that was never created has none
         }
+
         member_stacks = (get_stack(self._account, nested[name]) for name in sorted(nested))
         # A member that is only unknown must not be left out, unless its stack is half deleted.
         texts = (
@@ -65,6 +66,7 @@ class ClusterConnection:
             else stack.outputs.get("Listed", "")
             for stack in member_stacks
         )
+
         members = filter(None, map(DesiredMember.parse, texts))
         tls = self._stack.parameters.has_tls
         return tuple(desired.with_cluster(self._stack.cluster_name, tls=tls) for desired in members)
@@ -87,10 +89,12 @@ class ClusterConnection:
         """
         properties = self.settings_properties
         endpoints = [desired.identity.client_url for desired in self.desired_members]
+
         user = None
         if name := parse_setting(properties, "EtcdUser"):
             user = User(name, self._read_password(properties["EtcdPasswordSecret"]))
         credentials = self._find_client_credentials() if properties["Tls"] == "on" else None
+
         addresses = [desired.identity.address for desired in self.desired_members]
         # A former member that has started again without its data has the same cluster ID, but lists no own member.
         if existing := parse_setting(properties, "ExistingEndpoints"):
@@ -98,6 +102,7 @@ class ClusterConnection:
                 view = self._members_client.connect(existing, credentials, user).view()
                 if view.has_any_host(addresses):
                     endpoints += existing
+
         return self._members_client.connect(
             endpoints, credentials, user, list_own_addresses=lambda: addresses
         )
@@ -112,11 +117,14 @@ class ClusterConnection:
             self._objects.build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)
         ):
             return Credentials(content["authority"], content["certificate"], content["key"])
+
         files = [self._objects.build_s3_key(f"client/{name}") for name in bundles.BUNDLE_FILE_NAMES.values()]
         if all(map(self._objects.has_any_version, files)):
             return Credentials(*(self._objects.read_object(file).decode() for file in files))
+
         if local_bundle := connection.read_local_certificate_files(self._account, self._stack):
             return Credentials(*local_bundle)
+
         raise CommandError(
             "the bucket has no certificate that the members accept. Log in to the instance of a member, as"
             " docs/incidents/manual-repair.md says, run etcdctl snapshot save last.db as root"

@@ -55,9 +55,11 @@ class StateBucket:
         """
         if history.key.startswith(self.build_s3_key("restore/")):
             return False
+
         snapshots = self.build_s3_key("snapshots/")
         if not history.key.startswith(snapshots):
             return True
+
         has_snapshots = any(
             history.key.startswith(snapshots) and not history.is_deleted
             for history in self.object_histories.values()
@@ -104,6 +106,7 @@ class StateBucket:
         body = json.dumps(document, indent=1, sort_keys=True).encode()
         etag = self._planned_etags.get(key)
         condition = {"IfMatch": etag} if etag else {"IfNoneMatch": "*"}
+
         try:
             self._s3.put_object(
                 Bucket=self._bucket,
@@ -121,6 +124,7 @@ class StateBucket:
                 raise CommandError(
                     f"{key} has changed in the meantime, so it was not overwritten: run etcd-resize repair again"
                 ) from error
+
         self.__dict__.pop("object_histories", None)  # The cached histories lack the new version.
 
     def _has_content(self, key: str, body: bytes) -> bool:

@@ -59,12 +59,14 @@ def rebuild_member_record(
         "HttpTokens": instance.http_tokens,
         "UserData": instance.user_data,
     }
+
     text = _decode_user_data(instance.user_data)
     etcd_options = {
         name: match[1]
         for name, option in ETCD_OPTIONS.items()
         if (match := re.search(rf"{option.variable}=\"?([0-9a-z]+)", text))
     }
+
     current_settings = dict(settings.launch_settings)
     creation_settings = {
         **current_settings,
@@ -73,6 +75,7 @@ def rebuild_member_record(
         **etcd_options,
     }
     creation_settings |= {"EtcdVersion": version or releases.DISTRIBUTION, "Release": "", ADVERTISED_NAME: ""}
+
     return MemberRecord("added", "", tuple(response_data.items()), tuple(creation_settings.items()))
 
 
@@ -103,6 +106,7 @@ def rebuild_state(
         if view.find_member_by_url(desired.identity.peer_url) is None
     ]:
         raise CommandError(f"{', '.join(missing)} is not in the cluster, so its state cannot be rebuilt")
+
     protected_members = set(protected)
     members = tuple(
         ManagedMember(
@@ -113,6 +117,7 @@ def rebuild_state(
         )
         for desired in desired_members
     )
+
     return State(
         stack_id=stack_id,
         cluster_id=view.cluster_id,

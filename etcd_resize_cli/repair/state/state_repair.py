@@ -72,6 +72,7 @@ class StoredState:
                 lambda: self._objects.undelete_objects(deleted),
                 is_planned_once=True,  # After the next scheduled snapshot, no plan has the deleted snapshots.
             )
+
         if untrusted := self.trust.find_untrusted_ca_version_ids():
             key = self._objects.build_s3_key(CA_OBJECT_NAME)
             # A delete marker may lie below them.
@@ -85,17 +86,20 @@ class StoredState:
                 [Consequence(f"delete this version of {key}:", version) for version in version_ids],
                 reason=f"no member trusts the newest version of {key}",
             )
+
         if self.trust.permanent_ca_loss_message:
             yield Repair(
                 "take a snapshot, for a new stack",
                 self._cluster.take_snapshot,
                 reason="the certificate authority is lost for good",
             )
+
         # The members can be queried only with the functions' certificate.
         if not self.trust.permanent_ca_loss_message or self._objects.has_any_version(
             self._objects.build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)
         ):
             yield from self._plan_state_file_rebuilds()
+
         if (
             self.trust.has_own_ca
             and not self.trust.permanent_ca_loss_message
@@ -113,10 +117,12 @@ class StoredState:
                 f"write {settings} again, from the parameters of the stack",
                 self._writer.rebuild_and_write_settings,
             )
+
         for desired in self._cluster.desired_members:
             if not self._objects.has_any_version(get_member_record_key(desired.identity)):
                 action = f"write {get_member_record_key(desired.identity)} again, from the instance {desired.instance}"
                 yield Repair(action, partial(self._writer.rebuild_and_write_member_record, desired))
+
         if not self._writer.valid_state_version_id:
             yield Repair(
                 f"write {state} again, from the members and their instances",

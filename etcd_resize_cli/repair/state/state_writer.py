@@ -74,6 +74,7 @@ class StateWriter:
                 f"the settings cannot be written again, because EC2 no longer shows the image"
                 f" {properties['ImageId']}: restore a snapshot into a new stack"
             )
+
         image = parse_image(described[0])
         settings = StoredSettings(
             self._stack.id,
@@ -156,6 +157,7 @@ class StateWriter:
             for desired in self._cluster.desired_members
             if not is_rolling_back or view.find_member_by_url(desired.identity.peer_url)
         ]
+
         creation_settings = {
             desired: self._read_member_record(desired).settings for desired in desired_members
         }
@@ -171,6 +173,7 @@ class StateWriter:
                 )
             )
         }
+
         state = state_rebuild.rebuild_state(
             self._stack.id, desired_members, creation_settings, protected, serials, view
         )
