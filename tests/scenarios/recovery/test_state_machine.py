@@ -284,8 +284,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
     ) -> None:
         self.cause_outage(outage, deletes_alarm=deletes_alarm)
         error = self.run_command("etcd-resize repair", interruption)
-        if gives_up and (names := find_members_to_give_up(error)):
-            self.run_command(f"etcd-resize repair --give-up {','.join(names)}", interruption)
+        if gives_up and (offer := find_command_that_gives_up(error)):
+            self.run_command(offer, interruption)
 
     @rule(outage=OUTAGES, surprise=SURPRISES, restores=st.booleans())
     def cause_outage_and_meet_a_surprise(self, outage: Outage, surprise: Surprise, *, restores: bool) -> None:
@@ -294,8 +294,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         snapshots = self.world.bucket.snapshots
         line = f"etcd-resize restore {snapshots[0]}" if restores and snapshots else "etcd-resize repair"
         error = self.run_command_with_surprise(line, surprise)
-        if match := re.search(r"run (etcd-resize .*--give-up .*)$", error, re.MULTILINE):
-            self.run_command_with_surprise(match[1], surprise)
+        if offer := find_command_that_gives_up(error):
+            self.run_command_with_surprise(offer, surprise)
 
     def run_command_with_surprise(self, line: str, surprise: Surprise) -> str:
         self.transcript.append(repr(surprise))
@@ -510,8 +510,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
                 self.fix_disks_and_firewalls()
                 error = ""
                 return read_advice()
-            if names := find_members_to_give_up(error):
-                return f"Next: etcd-resize repair --give-up {','.join(names)}"
+            if offer := find_command_that_gives_up(error):
+                return f"Next: {offer}"
             if "etcd-resize snapshot --list" in error:
                 return f"Next: etcd-resize restore {self.list_intact_snapshots()[-1]}"
             assert command, "status gives no advice"
@@ -529,9 +529,15 @@ class RecoveryStateMachine(RuleBasedStateMachine):
         return not is_data_lost()
 
 
-def find_members_to_give_up(error: str) -> list[str]:
-    """Return the members that an error message suggests for ``--give-up``."""
-    match = re.search(r"--give-up (\S+)", error)
+def find_command_that_gives_up(error: str) -> str:
+    """Return the command with which a refusal ends, or an empty string."""
+    match = re.search(r".*run (etcd-resize .*--give-up .*)$", error, re.MULTILINE)
+    return match[1] if match else ""
+
+
+def find_members_to_give_up(line: str) -> list[str]:
+    """Return the members that a command line gives up."""
+    match = re.search(r"--give-up (\S+)", line)
     return match[1].split(",") if match else []
 
 
