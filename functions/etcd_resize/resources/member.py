@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 
 from etcd_resize.cloudformation import response, user_data_parts
 from etcd_resize.cloudformation.member_spec import build_member_spec
@@ -18,7 +19,7 @@ from etcd_resize.instance import userdata
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.aws.stack_description import build_cluster_token
 from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import MemberRecord, State, get_member_record_key
 from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
 from etcd_resize.resources.lifecycle import EDITS_PAGE, ignore_cluster_if_gone
@@ -85,6 +86,10 @@ def _find_stored_attributes(
     current = previous if keeps_address else running
     if current:
         raise _build_name_error(current, identity)
+
+    # A rename has marked the record as left, but a rollback returns to the instance that still exists.
+    if request.action == "Update" and stored and _is_awaiting_cleanup(services, state, identity):
+        return stored
     return None
 
 
@@ -99,6 +104,15 @@ def _find_running_member(services: Services, state: State, address: str) -> Iden
         if managed.identity.address == address and not _is_terminated(services, managed.instance):
             return managed.identity
     return None
+
+
+def _is_awaiting_cleanup(services: Services, state: State, identity: Identity) -> bool:
+    """Return whether the member was desired before the last update, and its instance may still exist."""
+    for entry in chain.from_iterable(state.reconciled_member_lists):
+        desired = DesiredMember.parse(entry)
+        if desired and (desired.name, desired.identity.address) == (identity.name, identity.address):
+            return not _is_terminated(services, desired.instance)
+    return False
 
 
 def _is_terminated(services: Services, instance: str) -> bool:

@@ -54,6 +54,25 @@ def test_renamed_member_keeps_its_instance(editor: TemplateEditor, member: Ident
     assert editor.send_member("Update", "Member", member, successor).attributes == attributes
 
 
+@pytest.mark.parametrize("is_terminated", [False, True], ids=["rollback", "later update"])
+def test_return_to_a_renamed_member_that_has_left_keeps_only_an_existing_instance(
+    world: FakeStack, editor: TemplateEditor, member: Identity, *, is_terminated: bool
+) -> None:
+    attributes = editor.send_member("Create", "Rename", member).attributes
+    editor.send_member("Delete", "Member", member, member)
+    first, second = world.member_entries
+
+    successor = world.allocate_identity(member.name)
+    updated = editor.send_member("Update", "Rename", successor, member)
+    world.reconcile([world.start_instance(successor, updated.attributes), second])
+    if is_terminated:
+        world.instances.terminated.add(get_entry_instance(first))
+
+    returned = editor.send_member("Update", "Rename", member, successor)
+    assert returned.succeeded
+    assert (returned.attributes == attributes) != is_terminated
+
+
 def test_renamed_member_keeps_its_instance_while_ec2_is_silent(
     world: FakeStack, editor: TemplateEditor, member: Identity
 ) -> None:
