@@ -134,7 +134,7 @@ def ignore_cluster_if_gone(services: Services, state: State) -> State:
 
     If a template has lost only its cluster and its members, the settings and the new members get their events first.
     """
-    if state.resource.is_deleted and not list_remaining_instances(services, state):
+    if lifecycle.is_abandoned(state, state.stack_id) and not list_remaining_instances(services, state):
         return lifecycle.forget_cluster(state, state.stack_id)
     return state
 

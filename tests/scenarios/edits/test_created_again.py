@@ -74,10 +74,13 @@ def test_deleted_cluster_is_created_again(kind: str, stack_id: str, release: str
 
 @pytest.mark.parametrize("kind", ["whole", "joined"])
 @pytest.mark.parametrize("settings_action", ["", "Update"], ids=["same settings", "changed settings"])
-def test_condition_spares_the_settings(kind: str, settings_action: str) -> None:
+@pytest.mark.parametrize("release", ["this release", "0.16"])
+def test_condition_spares_the_settings(kind: str, settings_action: str, release: str) -> None:
     world, editor = create_world(kind)
     editor.delete_cluster("Cluster", CLEANUP)
     terminate_instances(world)
+    if release == "0.16":
+        editor.write_state_as_release_0_16()
 
     create_again(world, editor, settings_action, InstanceType="t4g.large")
 
