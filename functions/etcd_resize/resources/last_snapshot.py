@@ -34,6 +34,7 @@ from etcd_resize.model.recovery.preview import UNLISTED_SNAPSHOTS, RecoverySourc
 from etcd_resize.planning.deletion.last_snapshot import (
     DeletionPlan,
     Upload,
+    find_threat_to_foreign_voters,
     list_snapshot_candidates,
     plan_deletion,
 )
@@ -192,8 +193,11 @@ class LastSnapshotSaver:
             disks=self._disks.readings,
             earlier_releases=collect_earlier_releases(self._state),
         )
+        is_failed_creation = self._executor.request.verdict.stack_status == StackStatus.ROLLBACK_IN_PROGRESS
         if evidence.assessment.quorum == Quorum.PRESENT:
-            return observed.view, evidence
+            # Members of another owner show that the cluster is in use, although its creation has failed.
+            is_in_use = not is_failed_creation or bool(find_threat_to_foreign_voters(evidence.assessment))
+            return observed.view, replace(evidence, destroys_user_data=is_in_use)
 
         self._has_final_snapshot = False
         self._seen_revisions |= {
@@ -207,8 +211,7 @@ class LastSnapshotSaver:
             failures=(*self._failures, *(snapshot for snapshot in self._snapshots if snapshot.problem)),
             saved=tuple(self._saved),
             seen_revisions=self._seen_revisions,
-            destroys_user_data=self._executor.request.verdict.stack_status
-            != StackStatus.ROLLBACK_IN_PROGRESS,
+            destroys_user_data=not is_failed_creation,
         )
 
     def _observe_members(self) -> Observations:

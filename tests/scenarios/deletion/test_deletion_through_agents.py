@@ -11,14 +11,16 @@ from etcd_resize.errors import FAILED_DELETION_REMEDY, Refused, Unavailable
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.data_verdict import GONE, SAVED
 from etcd_resize.model.forced_deletion import VALIDITY_SECONDS, ForcedDeletion
-from etcd_resize.model.membership import HEALTH_KEY
+from etcd_resize.model.membership import HEALTH_KEY, Identity, Member
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.resources.last_snapshot import QUORUM_TIMEOUT_SECONDS
 from etcd_resize_cli.deletion.manual_steps import RESCUE_PAGE
 from tests.support.fakes.builders import events
 from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.recovery.recovery_steps import get_host, get_instance
-from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.fakes.recovery.simulated_recovery import Host
+from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
+from tests.support.fakes.stacks.template_edits import TemplateEditor
 from tests.support.sweep.stack import SweptStack
 from tests.support.sweep.worlds import situations
 from tests.support.sweep.worlds.deletion import Deletion
@@ -79,6 +81,27 @@ def test_command_finishes_without_a_loss(arrange: Callable[[], SweptStack]) -> N
     cluster.account.run("etcd-resize delete --yes").check_exit_status()
     assert (cluster.stack.status, world.hosts) == ("DELETE_COMPLETE", {})
     assert writes <= world.collect_kept_writes()
+
+
+def test_failed_creation_with_a_quorum_is_cleaned_up_beside_a_silent_diverged_member() -> None:
+    world = situations.break_hosts(situations.split_member_off(), 3, is_firewalled=True)
+    editor = TemplateEditor(world, borrows_function=False)
+
+    assert editor.delete_cluster("Cluster", StackStatus.ROLLBACK_IN_PROGRESS).succeeded
+    assert snapshot_names.is_permanent(world.bucket.snapshots[-1])
+    assert not world.instances.protected
+
+
+def test_failed_creation_keeps_the_quorum_of_a_foreign_voter() -> None:
+    world = situations.create_healthy_stack()
+    host = Host(FakeMachine(Identity("other", "other-1", "10.9.0.1"), ready_at=0))
+    identity = host.machine.identity
+    world.hosts["i-foreign"] = host
+    world.etcd.members.append(Member(1, identity.name, (identity.peer_url,), (identity.client_url,)))
+    editor = TemplateEditor(world, borrows_function=False)
+
+    refusal = editor.delete_cluster("Cluster", StackStatus.ROLLBACK_IN_PROGRESS)
+    assert "other-1 would lose the quorum" in refusal.reason
 
 
 def test_verdict_of_a_finished_recovery_releases_no_later_writes() -> None:
