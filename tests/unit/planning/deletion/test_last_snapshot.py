@@ -218,9 +218,7 @@ def test_quorum_covers_a_silent_member_without_an_upload() -> None:
     assert covered.verdict.list_keys(SAVED) == ("i-1", "i-2", "i-3", "i-4", "i-5")
 
 
-@pytest.mark.parametrize(
-    ("member", "refusal"), [("rebooted", ""), ("silent", "split"), ("stopped", "split")]
-)
+@pytest.mark.parametrize(("member", "refusal"), [("rebooted", ""), ("silent", "split"), ("stopped", "split")])
 def test_quorum_does_not_cover_a_diverged_member(member: str, refusal: str) -> None:
     assessment = assess(f"serving serving {member}", divergences=(Divergence("etcd-3", "i-3", "ahead"),))
     assert find_refusal(assessment) == refusal
