@@ -34,6 +34,7 @@ from etcd_resize.planning.maintenance.restarts import (
     explain_wait_for_quorum,
     plan_next_restart,
 )
+from etcd_resize.planning.safety import is_majority_switched_off
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_stack
 from etcd_resize_cli.cloud.ec2 import instance_power
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
@@ -117,7 +118,11 @@ def _restart_batches(
                 account, [member.instance.id for member in batch.members if member.instance], user_data
             )
             booted_at |= {member.address: time.monotonic() + BOOT_TIMEOUT_SECONDS for member in batch.members}
-            is_healthy = _wait_until_healthy(account, stack, awaited, console)
+            if is_majority_switched_off(assessment, names):
+                is_healthy = False
+                _wait_until_booted(account, stack, batch.members)
+            else:
+                is_healthy = _wait_until_healthy(account, stack, awaited, console)
             # A member that runs without a quorum accepts connections, too, so it also needs the list.
             if _may_lack_revocation_list(stack, report, batch.members):
                 _send_revocation_list(account, stack, console)
@@ -229,6 +234,17 @@ def _restart_instances(account: Account, instances: Collection[str], user_data: 
         ]
     for restart in restarts:
         restart.result()
+
+
+def _wait_until_booted(account: Account, stack: Stack, restarted: Collection[AssessedMember]) -> None:
+    """Wait for the agents of members that cannot become healthy, so that a repair or restore can read their data."""
+    addresses = {member.address for member in restarted}
+
+    def have_agents_answered() -> bool:
+        current = assess_cluster(fetch_health_report(account, stack)).members
+        return all(member.figures.has_agent_answered for member in current if member.address in addresses)
+
+    poll_until(have_agents_answered, BOOT_TIMEOUT_SECONDS)
 
 
 def _wait_until_healthy(

@@ -111,6 +111,17 @@ def _judge_stop_without_sight(
     )
 
 
+def is_majority_switched_off(assessment: Assessment, starting: Collection[str]) -> bool:
+    """Return whether EC2 shows too many voters as stopped or terminated for a quorum, even if the named ones start."""
+    switched_off = [
+        voter
+        for voter in assessment.voters
+        if voter.instance and (voter.instance.is_stopped or voter.instance.is_terminated)
+    ]
+    remaining = len(assessment.voters) - sum(voter.name not in starting for voter in switched_off)
+    return assessment.quorum == Quorum.LOST and remaining < compute_quorum_size(assessment.min_voter_count)
+
+
 def judge_removal(assessment: Assessment, members: Sequence[AssessedMember]) -> Verdict:
     """Judge whether these members may be removed from the cluster one after the other."""
     voters = assessment.voters

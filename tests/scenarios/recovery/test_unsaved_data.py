@@ -323,6 +323,19 @@ def test_one_restart_brings_all_stopped_instances_back() -> None:
     assert writes <= world.collect_kept_writes()
 
 
+def test_advised_restart_does_not_wait_for_a_quorum_that_cannot_form() -> None:
+    world = situations.stop_newest_survivor()
+    writes = world.collect_kept_writes()
+    command = find_restart(run(world, format_restore(world)))
+    began_at = world.clock.now
+
+    run(world, command)
+    assert world.clock.now - began_at < 60
+
+    run(world, format_restore(world)).check_exit_status()
+    assert writes <= world.collect_kept_writes()
+
+
 def test_restart_brings_the_hanging_first_member_of_an_unfinished_recovery_back() -> None:
     world = interrupt(JOINING)
     writes = get_served_writes(world)
