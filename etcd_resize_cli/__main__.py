@@ -9,8 +9,8 @@ import io
 import os
 import signal
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
 from itertools import pairwise
 
@@ -211,10 +211,10 @@ def _run_command_and_report_errors(
         if not (spec.creates_environment and selection.chooses_new_environment(options)):
             options = selection.resolve_global_options(options, needs_stack=spec.needs_stack)
         vars(arguments).update(options.target)
-        _install_output_filters(arguments, output_context)
-        account = Account(options.region, options.profile)
-        name = _get_stack_name(options)
-        output_context.enter_context(mark_unavailable_advice(account, name, arguments))
+        with _install_output_filters(arguments, output_context):
+            account = Account(options.region, options.profile)
+            name = _get_stack_name(options)
+            output_context.enter_context(mark_unavailable_advice(account, name, arguments))
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
             if spec.needs_stack:
                 for note in selection.list_notes(options, name, account.region):
@@ -267,8 +267,13 @@ def _get_stack_name(options: GlobalOptions) -> str:
     return name
 
 
-def _install_output_filters(arguments: argparse.Namespace, output_context: ExitStack) -> None:
-    """Add the user's stack, region and profile to advised commands, and escape control characters."""
+@contextmanager
+def _install_output_filters(arguments: argparse.Namespace, output_context: ExitStack) -> Iterator[None]:
+    """Add the user's stack, region and profile to advised commands, and escape control characters.
+
+    The ``with`` block may add filters between these two. The escaping must be the outermost, so that the console can
+    bypass it.
+    """
     output = SUBCOMMANDS[arguments.command].classify_output(arguments)
     complete_commands = partial(
         add_global_options,
@@ -277,7 +282,12 @@ def _install_output_filters(arguments: argparse.Namespace, output_context: ExitS
         arguments=list_argument_texts(arguments),
     )
     output_context.enter_context(filter_output(complete_commands, includes_stdout=output is Output.MESSAGES))
-    output_context.enter_context(filter_output(escape_output, includes_stdout=output is not Output.VERBATIM))
+    try:
+        yield
+    finally:
+        output_context.enter_context(
+            filter_output(escape_output, includes_stdout=output is not Output.VERBATIM)
+        )
 
 
 def _format_error(error: BaseException) -> str:

@@ -23,7 +23,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.template_replacement import find_replacement_obstacle
 from etcd_resize_cli.follow_up import list_literal_patterns
 from etcd_resize_cli.manual import format_reading_hints
-from etcd_resize_cli.streams import filter_output
+from etcd_resize_cli.streams import escape_output, filter_output
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS, Output
 from etcd_resize_cli.subcommands.inputs import list_argument_texts
 
@@ -73,7 +73,7 @@ class _AdviceFilter:
 
         is_explained = any(self._reason in text for text in self._written)
         explanation = "for the reason above" if is_explained else f"because {self._reason}"
-        note = f"A command with the mark {MARK} would refuse {self._name}, {explanation}"
+        note = escape_output(f"A command with the mark {MARK} would refuse {self._name}, {explanation}")
         print(f"\n{note}", *format_reading_hints(note), sep="\n", file=sys.stderr)
 
     def _mark_command(self, match: re.Match[str]) -> str:
