@@ -147,7 +147,7 @@ def _is_saved(
         is_no_member = instance.address not in state.addresses and bool(verdict.releases)
         return is_covered_by_quorum or is_no_member or verdict.find_release(instance.id) is not None
 
-    was_saved = is_covered_by_quorum or (stored is not None and instance.id in stored.list_keys(SAVED))
+    was_saved = is_covered_by_quorum or (stored is not None and instance.id in stored.list_released(SAVED))
     return was_saved and saved_at is not None and not may_have_accepted_write(instance, state, since=saved_at)
 
 

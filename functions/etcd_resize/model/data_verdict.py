@@ -44,7 +44,7 @@ class DataVerdict:
         """Return the permission to discard the data of this instance or snapshot, or None if there is none."""
         return next((release for release in self.releases if release.key == key), None)
 
-    def list_keys(self, reason: Reason) -> tuple[str, ...]:
+    def list_released(self, reason: Reason) -> tuple[str, ...]:
         """Return the instances and the snapshots that are released for this reason."""
         return tuple(release.key for release in self.releases if release.reason == reason)
 

@@ -75,7 +75,7 @@ class RecoveryPreviewer:
         consent = build_consent(self._request, state)
         lost = {*consent.given_up, *consent.abandoned}
         if terms.has_quorum:
-            lost &= set(verdict.list_keys(GIVEN_UP))
+            lost &= set(verdict.list_released(GIVEN_UP))
 
         return replace(
             terms,

@@ -31,6 +31,7 @@ class SleepingMachine(SupervisedMachine):
 def machine(tmp_path: Path) -> Iterator[SleepingMachine]:
     created = SleepingMachine(tmp_path / "i-1", LaunchSpec("i-1", "127.0.0.1", "ami-1", b"", "etcd-1"))
     created.boot(BootConditions())
+    wait_until(lambda: created.record["pid"], "the machine has started")
     yield created
     created.terminate()
 

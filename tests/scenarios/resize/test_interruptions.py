@@ -197,6 +197,7 @@ def test_delete_is_refused_if_stack_lookup_is_denied(
 ) -> None:
     world = FakeStack()
     members = world.create_cluster(3)
+    world.etcd.written["/config/key"] = "value"
     monkeypatch.setattr(world.stacks, "describe", _raise_access_denied)
     world.stacks.history.error = Forbidden("AccessDenied", remedy="")
     with pytest.raises(Forbidden):

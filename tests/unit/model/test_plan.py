@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.errors import Refused
+from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.membership import DesiredMember, Identity, Member
 from etcd_resize.model.plan import Step
 from etcd_resize.model.specs import RestoreSnapshot
@@ -19,6 +21,9 @@ SAMPLE_VALUES = {
     "int": 7,
     "float": 5.0,
     "frozenset[str]": frozenset({IDENTITY.address}),
+    "WaitCause": "retry",
+    "Refused": Refused("{a text}", ""),
+    "DataVerdict": DataVerdict(),
     "Identity": IDENTITY,
     "RestoreSnapshot": RestoreSnapshot(),
     "DesiredMember": DesiredMember(IDENTITY, "i-2"),

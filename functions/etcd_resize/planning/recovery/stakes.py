@@ -157,7 +157,7 @@ def list_unusable_members(
 
     The command stops the instances of the latter, and replaces them.
     """
-    given_up = verdict.list_keys(GIVEN_UP)
+    given_up = verdict.list_released(GIVEN_UP)
 
     def is_damaged_or_given_up(copy: DataCopy) -> bool:
         return copy.is_damaged or copy.key in given_up or copy.member in give_up

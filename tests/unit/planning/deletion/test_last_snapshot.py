@@ -215,7 +215,7 @@ def test_verdict_has_a_reason_for_each_instance() -> None:
 def test_quorum_covers_a_silent_member_without_an_upload() -> None:
     covered = plan("serving serving serving rebooted silent")
     assert (covered.uploads, covered.refusal) == ((), None)
-    assert covered.verdict.list_keys(SAVED) == ("i-1", "i-2", "i-3", "i-4", "i-5")
+    assert covered.verdict.list_released(SAVED) == ("i-1", "i-2", "i-3", "i-4", "i-5")
 
 
 @pytest.mark.parametrize(("member", "refusal"), [("rebooted", ""), ("silent", "split"), ("stopped", "split")])
