@@ -225,7 +225,7 @@ class RepairSources:
                 failures.append(source)
                 continue
             if clock.monotonic() >= search_until:
-                failures.append(replace(source, problem="no time was left to read it", is_unexamined=True))
+                failures.append(replace(source, problem="no time was left to read it"))
                 continue
 
             prepare = partial(self._prepare_snapshot, source, others)

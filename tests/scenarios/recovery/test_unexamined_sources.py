@@ -26,7 +26,6 @@ def destroy_members(world: SimulatedStack, *numbers: int) -> None:
 def test_internal_error_of_a_start_does_not_discard_the_newest_survivor(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """From a stop, this error shows a failed host. From a start, it says nothing about the instance."""
     world = create_stack(5)
     world.set_power(get_instance(world, 5), is_powered=False)
     world.write()
