@@ -52,6 +52,8 @@ FALLBACK_SECONDS = 180.0
 """The time that a deletion keeps for saving other data and for its refusal, while it waits for the newest data."""
 SILENCE_TIMEOUT_SECONDS = 30.0
 """How long a deletion keeps observing before it refuses, because a member may have missed just one request."""
+FOREIGN_VOTER_RETRIES = 2
+"""How often a silent voter of another owner is asked again, before it counts as one that needs no quorum."""
 POLL_INTERVAL_SECONDS = 5.0
 
 _T = TypeVar("_T")
@@ -78,6 +80,7 @@ class LastSnapshotSaver:
         """Whether the user has given up what cannot be saved at once, so that nothing is waited for."""
         self._protected: set[str] = set()
         self._quorum_deadline: float | None = None
+        self._foreign_voter_retries = FOREIGN_VOTER_RETRIES
         self._silence_deadline: float | None = None
         self._has_final_snapshot = False
         self._has_failed_call = False
@@ -95,6 +98,8 @@ class LastSnapshotSaver:
             plan = plan_deletion(evidence)
             self._stack.lock.check_held()
             if plan.waits_for_quorum and self._wait_for_quorum(plan, evidence):
+                continue
+            if plan.takes_final_snapshot and not plan.refusal and self._wait_for_foreign_voters(evidence):
                 continue
 
             logger.info("%s%s", PLAN_LOG_PREFIX, replace(plan, waits_for_quorum=False))
@@ -138,6 +143,16 @@ class LastSnapshotSaver:
             return False
         logger.info("%sthe last snapshot needs a quorum", WAIT_LOG_PREFIX)
         clock.sleep(POLL_INTERVAL_SECONDS)
+        return True
+
+    def _wait_for_foreign_voters(self, evidence: DeletionEvidence) -> bool:
+        """Sleep for a moment if a voter of another owner is silent, because it may only have missed a request."""
+        is_any_silent = any(not (voter.is_own or voter.is_serving) for voter in evidence.assessment.voters)
+        if self._is_forced or not is_any_silent or not self._foreign_voter_retries:
+            return False
+
+        self._foreign_voter_retries -= 1
+        self._services.clock.sleep(POLL_INTERVAL_SECONDS)
         return True
 
     def _should_try_again(self, refusal: Problem, evidence: DeletionEvidence) -> bool:

@@ -29,6 +29,8 @@ REGRESSIONS = (
     ("restore-stopped-instances", WITHOUT_ERROR),
     ("restore-hidden-members", WITHOUT_ERROR),
     ("delete-event-rebooted-survivor", WITHOUT_ERROR),
+    # One missed request let a deletion take the quorum from another owner's member.
+    ("delete-event-foreign-voter", _strike_once(r"^silent-etcd")),
     # A repair did not start the first member of an unfinished recovery.
     ("repair-stopped-first-member", WITHOUT_ERROR),
     ("repair-bootstrapping-stopped-first-member", WITHOUT_ERROR),
