@@ -45,6 +45,26 @@ EXEMPTIONS: tuple[Exemption, ...] = (
         " writes, and the replacement passes the guards of an update.",
     ),
     Exemption(
+        "^repair-abandoned-zone",
+        r"^for-good: silent-agent\(etcd-1\)",
+        "^there is no quorum$",
+        "The repair refuses while the only survivor is silent. The sweep does not repeat it, because the run without an"
+        " error exits with 1, too.",
+    ),
+    Exemption(
+        "^healing-starting-member",
+        r"^for-good: silent-agent\(etcd-2\)",
+        "a refusal is skipped",
+        "Only its agent can show that a member is still starting. The quorum has all writes.",
+    ),
+    Exemption(
+        "^delete-(event|command)-foreign-voter",
+        r"^for-good: silent-etcd",
+        "there is no quorum|a refusal is skipped",
+        "A voter of another owner that stays silent looks like a dead one, which must not block a deletion for good."
+        " The last snapshot has all writes.",
+    ),
+    Exemption(
         "^healing-failed-zone",
         r"instances\.list_failed_zones\(",
         "a refusal is skipped|further step: (begin a replacement|remove etcd-2)",

@@ -32,6 +32,7 @@ class WriteLedger:
         """The IDs of the instances and the names of the snapshots that the user has given up."""
         self._running_consents: list[set[str]] = []
         """What each running command has given up. A colleague's command can run during a question."""
+        self._running_terminals: list[Terminal] = []
         self._out_of_service: set[str] = set()
         """The given-up instances that were not seen to serve at that time."""
         self._set_aside: set[str] = set()
@@ -47,7 +48,10 @@ class WriteLedger:
     def find_lost_writes(self) -> set[float]:
         """Return the acknowledged writes that are neither served nor saved, and for whose loss there is no excuse."""
         lost_writes = self._acknowledged - self._waived - self._collect_kept_writes()
-        return lost_writes - self._late_writes if self.is_deleting() else lost_writes
+        has_warned = any(
+            EARLY_SNAPSHOT_PATTERN.search(terminal.output) for terminal in self._running_terminals
+        )
+        return lost_writes - self._late_writes if has_warned or self.is_deleting() else lost_writes
 
     def check(self) -> None:
         """Assert that the promise holds."""
@@ -70,21 +74,27 @@ class WriteLedger:
         """Apply the options of a command line that runs in this block. They last until its recovery has finished."""
         words = shlex.split(line)
         if "restore" in words and "--prefix" not in words:
-            self._set_aside |= self._list_snapshots().keys()
+            self.set_snapshots_aside()
         with self.excuse_destruction():
             given_up = self._resolve_consent(words)
             self._given_up |= given_up
         self._out_of_service |= given_up & (self._world.hosts.keys() - self._list_visibly_serving_instances())
 
         self._running_consents.append(given_up)
+        self._running_terminals.append(terminal)
         try:
             yield
         finally:
             self._running_consents.remove(given_up)
+            self._running_terminals.pop()
             if EARLY_SNAPSHOT_PATTERN.search(terminal.output):
                 self._waived |= self._late_writes
             if not (self._world.state.recovery.unfinished or self.is_deleting()):
                 self._withdraw_consent(self._given_up.difference(*self._running_consents))
+
+    def set_snapshots_aside(self) -> None:
+        """Count the present snapshots as kept, because the user goes back to another one, and can restore them."""
+        self._set_aside |= self._list_snapshots().keys()
 
     def withdraw_consent_for_returned_members(self) -> None:
         """Owe the writes of the given-up members that serve again, because the user has not given up a working one."""
