@@ -14,18 +14,22 @@ from etcd_resize.model.records import State
 from etcd_resize.planning.recovery.plans import MAX_UNREADABLE_SNAPSHOTS
 
 
+class MembersUnknown(Refused):
+    """Nothing that can be read says whether the cluster has members outside this stack."""
+
+
 def read_last_known_members(stack: ManagedStack, state: State) -> tuple[str, ...]:
     """Return the members that the newest readable snapshot lists, each as ``name@host``.
 
     The result is empty if there is no intact snapshot, or if the health history shows that none needs to be read.
-    Raises Refused if the members are unknown, whatever the user has given up.
+    Raises MembersUnknown if the members are unknown, whatever the user has given up.
     """
     try:
         return _read_members_from_snapshots(stack, state)
     except Refused as reason:
         if _has_only_own_voters(stack, state):
             return ()
-        raise Refused(
+        raise MembersUnknown(
             f"cannot find out whether the cluster has members outside this stack: {reason.problem.text}",
             f"{reason.problem.remedy or RETRY_LATER_REMEDY}. Then run this command again, or restore a snapshot with"
             " --stack and the name of a new stack",

@@ -6,6 +6,7 @@ This module changes neither the cluster nor the stored state.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from etcd_resize.engine.recovery.failed_calls import is_failed_call
@@ -37,6 +38,7 @@ from etcd_resize.planning.recovery.survivors import (
     check_some_disk_has_room,
     find_members_with_data,
 )
+from etcd_resize.recovery.last_members import MembersUnknown
 from etcd_resize.recovery.last_snapshot import LastSnapshot
 from etcd_resize.recovery.locking import observe_terms
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
@@ -64,6 +66,12 @@ class RecoveryPreviewer:
             if snapshot:
                 raise
             return {"Outlook": RecoveryPreview(has_quorum=True)}
+        except MembersUnknown:
+            # If no data can be read either, that refusal says more, such as where a copy is. No offer would work.
+            with suppress(DataAtRisk):
+                without_view = Observation(None, observer.read_instance_statuses(state))
+                RepairSources(self._stack, self._request, self._preparation).rank(state, without_view)
+            raise
         if snapshot:
             return self._preview_restore(state, observation, snapshot)
         return {"Outlook": self._preview_repair(state, observation)}

@@ -336,6 +336,12 @@ def test_advised_restart_does_not_wait_for_a_quorum_that_cannot_form() -> None:
     assert writes <= world.collect_kept_writes()
 
 
+def test_refusal_is_about_the_data_if_no_snapshot_can_be_decrypted_and_no_member_is_left() -> None:
+    world = situations.disable_key_of_newest_snapshot()
+    del world.bucket.snapshots[:-1]
+    assert "may have the newest data" in run(world, "etcd-resize repair --yes").error
+
+
 def test_restart_brings_the_hanging_first_member_of_an_unfinished_recovery_back() -> None:
     world = interrupt(JOINING)
     writes = get_served_writes(world)
