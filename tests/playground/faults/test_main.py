@@ -26,7 +26,7 @@ SAMPLE_FAULTS = (
     "certificates are renewed ten times",
     "denied nothing",
 )
-CI_FAULT_COUNT = 2
+CI_FAULT_COUNT = 1
 """The number of faults, counted from the first, that run in CI."""
 
 

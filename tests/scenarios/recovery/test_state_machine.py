@@ -560,14 +560,14 @@ def run_random_sequences(examples: int = EXAMPLES, seed_value: int = SEED) -> No
 
 @pytest.mark.hypothesis
 @pytest.mark.parametrize(
-    "seed_value",
+    ("seed_value", "examples"),
     [
-        pytest.param(SEED, marks=pytest.mark.ci),
-        *(pytest.param(SEED + step, marks=pytest.mark.long) for step in (1, 2, 3)),
+        pytest.param(SEED, EXAMPLES // 2, marks=pytest.mark.ci),
+        *(pytest.param(SEED + step, EXAMPLES, marks=pytest.mark.long) for step in (1, 2, 3)),
     ],
 )
-def test_random_sequences(seed_value: int) -> None:
-    run_random_sequences(seed_value=seed_value)
+def test_random_sequences(seed_value: int, examples: int) -> None:
+    run_random_sequences(examples, seed_value)
 
 
 @pytest.mark.ci

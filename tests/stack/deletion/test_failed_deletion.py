@@ -17,7 +17,7 @@ from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
 
-pytestmark = [pytest.mark.ci, pytest.mark.stack]
+pytestmark = pytest.mark.stack
 
 COMMAND_THAT_NEEDS_FUNCTIONS_PATTERN = re.compile(
     r"etcd-resize (--stack \S+ )?(repair|deploy|restart|replace|snapshot)"
@@ -43,6 +43,7 @@ def follow_steps_and_restore(desk: DocShell, world: World, commands: list[str]) 
     return restore_command
 
 
+@pytest.mark.ci
 def test_printed_steps_save_a_parked_cluster_whose_deletion_has_failed(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
@@ -73,6 +74,7 @@ def test_printed_steps_save_a_parked_cluster_whose_deletion_has_failed(
     assert read_test_keys(new_world(playground, "parked")) == {b"kept"}
 
 
+@pytest.mark.long
 def test_printed_steps_save_the_survivor_if_no_member_is_healthy(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -62,7 +62,7 @@ def read_ways_out() -> list[list[str]]:
     return read_command_blocks("docs/incidents/failed-snapshot.md")["KMS key is unusable"]
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_key_guards_all_data_and_never_takes_the_cluster_hostage(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
