@@ -24,6 +24,7 @@ def leave_silent_survivor(world: World, shell: DocShell) -> None:
     world.resize(2)
     shell.run_commands(["etcd-resize snapshot"])
     put_key(world, b"kept")
+    put_key(world, b"next")  # With this entry, the survivor stores that the previous one is committed.
 
     lost = world.get_machine(1).instance
     world.kill(2)
