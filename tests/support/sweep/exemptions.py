@@ -45,13 +45,6 @@ EXEMPTIONS: tuple[Exemption, ...] = (
         " writes, and the replacement passes the guards of an update.",
     ),
     Exemption(
-        "^repair-abandoned-zone",
-        r"^for-good: silent-agent\(etcd-1\)",
-        "^there is no quorum$",
-        "The repair refuses while the only survivor is silent. The sweep does not repeat it, because the run without an"
-        " error exits with 1, too.",
-    ),
-    Exemption(
         "^healing-starting-member",
         r"^for-good: silent-agent\(etcd-2\)",
         "a refusal is skipped",

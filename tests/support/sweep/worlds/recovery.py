@@ -14,6 +14,15 @@ from tests.support.sweep.worlds import situations
 _GIVE_UP_ALL = "--give-up etcd-1,etcd-2,etcd-3"
 
 
+class _RepairInFailedZone(Operation):
+    """A repair that exits with 1 even after its success, because it cannot replace the lost members."""
+
+    def attempt(self) -> None:
+        """Run the repair once. It is finished if the cluster serves again."""
+        super().attempt()
+        self.is_finished = self.world.read_database() is not None and not self.world.state.recovery.unfinished
+
+
 def _define_repair(
     name: str, arrange: Callable[[], SweptStack], consent: str = "", **options: bool
 ) -> SweptWorld:
@@ -88,11 +97,11 @@ WORLDS = (
     _define_repair(
         "given-up-cluster", partial(situations.fill_disks, 1, 2, 3), _GIVE_UP_ALL, fails_aws_calls=False
     ),
-    _define_repair(
-        "abandoned-zone",
-        situations.lose_zone_of_majority,
-        "--abandon etcd-2,etcd-3",
-        holds_back=True,
+    SweptWorld(
+        "repair-abandoned-zone",
+        lambda: _RepairInFailedZone(
+            situations.lose_zone_of_majority(), "repair --abandon etcd-2,etcd-3 --yes"
+        ),
         fails_aws_calls=False,
     ),
     _define_repair("split-member", situations.split_member_off, holds_back=True),
