@@ -12,6 +12,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
 from playground.client.advice import follow_advice
 from playground.client.local import Playground
+from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
@@ -44,6 +45,12 @@ def exceed_quota(gateway: EtcdClient) -> None:
     pytest.fail("the database stays below its quota")
 
 
+def try_disarm(gateway: EtcdClient) -> bool:
+    """Disarm the alarms, and return whether none is left. A member can raise its alarm late."""
+    gateway.disarm()
+    return not gateway.observe_cluster().alarms
+
+
 def create_full_cluster(world: World, desk: DocShell, *, key_count: int, has_alarm: bool) -> str:
     """Fill three members by writing ``key_count`` keys in turn, and return a snapshot that lacks ``k-late``."""
     world.resize(3, QuotaBackendBytes=str(QUOTA_BYTES))
@@ -60,9 +67,10 @@ def create_full_cluster(world: World, desk: DocShell, *, key_count: int, has_ala
 
         with pytest.raises(Refused, match="database space exceeded"):
             gateway.measure_write_latency(member, "/full/rest", LARGE_VALUE)
-        if not has_alarm:
-            gateway.disarm()
-        assert bool(gateway.observe_cluster().alarms) == has_alarm
+        if has_alarm:
+            assert gateway.observe_cluster().alarms
+        else:
+            wait_until(lambda: try_disarm(gateway), "no member raises its alarm again")
     return early_snapshot
 
 
