@@ -285,6 +285,10 @@ def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
     assert machines.items() < world.fingerprint_machines().items()
     assert "service role" not in shell.run_commands(["etcd-resize status"])
 
+    # Later tests create a role of the same name in other stacks.
+    world.delete()
+    shell.run_commands(["etcd-resize role --delete"])
+
 
 @pytest.mark.parametrize(
     "release",
