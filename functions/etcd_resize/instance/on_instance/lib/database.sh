@@ -17,7 +17,6 @@ META_TRANSACTION_OFFSET=64
 ELEMENT_SIZE=16
 BRANCH_CHILD_PAGE_OFFSET=8
 LEAF_KEY_POSITION_OFFSET=4
-LEAF_KEY_SIZE_OFFSET=8
 # The value of a bucket begins with its root page. If that is 0, the page itself follows the header.
 BUCKET_HEADER_SIZE=16
 EMPTY_DATABASE_REVISION=1
@@ -44,10 +43,14 @@ is_branch_page() {
     [ "$(read_uint16 $(($1 + PAGE_FLAGS_OFFSET)))" = "$BRANCH_PAGE_FLAG" ]
 }
 
+count_elements() {
+    read_uint16 $(($1 + PAGE_COUNT_OFFSET))
+}
+
 # Print the positions of a page's elements.
 list_elements() {
     local first=$(($1 + PAGE_HEADER_SIZE)) count
-    count=$(read_uint16 $(($1 + PAGE_COUNT_OFFSET)))
+    count=$(count_elements "$1")
     seq "$first" "$ELEMENT_SIZE" $((first + (count - 1) * ELEMENT_SIZE))
 }
 
@@ -56,29 +59,45 @@ locate_key() {
     echo $(($1 + $(read_uint32 $(($1 + LEAF_KEY_POSITION_OFFSET)))))
 }
 
-# Return whether a leaf element has the given key. Usage: has_key ELEMENT KEY
-has_key() {
-    [ "$(read_uint32 $(($1 + LEAF_KEY_SIZE_OFFSET)))" = ${#2} ] &&
-        [ "$(read_bytes c "$(locate_key "$1")" ${#2})" = "$2" ]
+# Print the position of the value of a key in a leaf page, or fail. Usage: search_leaf PAGE ELEMENT_COUNT KEY
+#
+# Each read starts processes while etcd is down, so all elements are read at once. An element has four numbers: its
+# flags, the distance to its key, the size of the key, and the size of the value.
+search_leaf() {
+    local element=$(($1 + PAGE_HEADER_SIZE)) key="$3" key_position
+    # shellcheck disable=SC2046 # The numbers are the arguments.
+    set -- $(od -An -v -tu4 "-j$element" "-N$(($2 * ELEMENT_SIZE))" "$DATABASE_FILE")
+
+    while [ $# -ge 4 ]; do
+        key_position=$((element + $2))
+        if [ "$3" = ${#key} ] && [ "$(read_bytes c "$key_position" ${#key})" = "$key" ]; then
+            echo $((key_position + ${#key}))
+            return
+        fi
+        element=$((element + ELEMENT_SIZE))
+        shift 4
+    done
+    return 1
 }
 
 # Print the position of the value of a key in a small tree, or fail. Usage: search_tree PAGE KEY
 search_tree() {
-    local key="$2" page element searched=0
+    local key="$2" page count element searched=0
     # The arguments are the pages that remain to be searched.
     set -- "$1"
     while [ $# -gt 0 ]; do
         page=$1
         shift
-        for element in $(list_elements "$page"); do
-            [ $((searched += 1)) -le "$MAX_SEARCHED_ELEMENTS" ] || return
-            if is_branch_page "$page"; then
+        count=$(count_elements "$page")
+        is_number "$count" && [ $((searched += count)) -le "$MAX_SEARCHED_ELEMENTS" ] || return
+
+        if is_branch_page "$page"; then
+            for element in $(list_elements "$page"); do
                 set -- "$@" "$(follow_page_pointer $((element + BRANCH_CHILD_PAGE_OFFSET)))"
-            elif has_key "$element" "$key"; then
-                echo $(($(locate_key "$element") + ${#key}))
-                return
-            fi
-        done
+            done
+        elif search_leaf "$page" "$count" "$key"; then
+            return
+        fi
     done
     return 1
 }
@@ -127,10 +146,13 @@ find_last_revision() {
     fi
 }
 
-# Print the revision that a key of the bucket "meta" holds, or fail.
-find_compacted_revision() {
-    local position
-    position=$(locate_value meta "$1") && read_big_endian_uint64 "$position"
+# Print the revisions of the last finished and the last scheduled compaction, if the database has them.
+list_compacted_revisions() {
+    local page key position
+    read_meta_page && page=$(locate_bucket meta) || return
+    for key in finishedCompactRev scheduledCompactRev; do
+        position=$(search_tree "$page" "$key") && read_big_endian_uint64 "$position"
+    done
 }
 
 # Print the revision of the database, or 0 if there is no readable one.
@@ -138,15 +160,14 @@ find_compacted_revision() {
 # In older releases of etcd, a compaction removes the last change if that was a deletion. The compaction then has the
 # only record of its revision.
 read_database_revision() {
-    local revision key compacted
+    local revision compacted
     revision=$(find_last_revision 2>/dev/null)
     if ! is_number "$revision"; then
         echo 0
         return
     fi
 
-    for key in finishedCompactRev scheduledCompactRev; do
-        compacted=$(find_compacted_revision "$key" 2>/dev/null)
+    for compacted in $(list_compacted_revisions 2>/dev/null); do
         if is_number "$compacted" && [ "$compacted" -gt "$revision" ]; then
             revision=$compacted
         fi
