@@ -1,4 +1,4 @@
-"""Deploy users' own templates with the last release, and change their stacks with this one."""
+"""Deploy users' own templates with release 0.16, and change their stacks with this one."""
 
 from __future__ import annotations
 
@@ -24,12 +24,19 @@ NewWorld = Callable[[Playground, str], World]
 
 @pytest.fixture(scope="module")
 def release(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> BuiltRelease:
-    return build_release(files.list_release_archives()[-1], playground, tmp_path_factory.mktemp("release"))
+    """Build the last release whose state does not record the logical ID of ``Cluster``."""
+    archives = {files.get_archive_version(archive): archive for archive in files.list_release_archives()}
+    return build_release(archives["0.16.0"], playground, tmp_path_factory.mktemp("release"))
+
+
+def read_example(release: BuiltRelease) -> str:
+    """Return the release's example that uses the custom resources."""
+    return (release.folder / "examples/one-more-member.yaml").read_text(encoding="utf-8")
 
 
 def write_template(release: BuiltRelease, name: str, *replacements: tuple[str, str]) -> Path:
-    """Save an edited copy of the release's example that uses the custom resources, and return its path."""
-    text = (release.folder / "examples/one-more-member.yaml").read_text(encoding="utf-8")
+    """Save an edited copy of the release's example, and return its path."""
+    text = read_example(release)
     for old, new in replacements:
         assert text.count(old) == 1, old
         text = text.replace(old, new)
@@ -41,7 +48,7 @@ def write_template(release: BuiltRelease, name: str, *replacements: tuple[str, s
 
 def write_template_with_two_members(release: BuiltRelease) -> Path:
     """Copy the example's member under another name, and add it to the list, as the example's comment says."""
-    text = write_template(release, "two-members").read_text(encoding="utf-8")
+    text = read_example(release)
     member = text[text.index("  Member:") : text.index("  Cluster:\n")]
     copy = member.replace("  Member:", "  Second:").replace("!Ref AWS::StackName", "!Sub ${AWS::StackName}-2")
     return write_template(
@@ -109,7 +116,11 @@ def test_borrowing_stacks_resize_and_are_deleted_after_the_update_of_their_lende
     for world in (busy, idle):
         world.delete()
         assert world.machines == []
-        assert s3.list_objects_v2(Bucket=bucket, Prefix=f"{world.stack}/snapshots/last-")["KeyCount"] == 1
+
+        (snapshot,) = s3.list_objects_v2(Bucket=bucket, Prefix=f"{world.stack}/snapshots/last-")["Contents"]
+        restored = new_world(playground, f"restored-{world.stack}")
+        restored.resize(1, RestoreFrom=f"s3://{bucket}/{snapshot['Key']}")
+        assert read_test_keys(restored) == {b"kept"}
 
 
 def test_parent_stack_resizes_and_is_deleted_after_the_update_of_its_nested_template(
