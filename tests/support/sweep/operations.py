@@ -85,8 +85,7 @@ class Operation:
         self.world.synchronize()
 
         self.ledger.withdraw_consent_for_returned_members()
-        if self.command.startswith("etcd-resize restore") and "--prefix" not in self.command:
-            self.ledger.set_snapshots_aside()
+        self.ledger.set_snapshots_aside_if_restoring(self.command)
         self._is_answer_outdated = is_answer_outdated
         if is_answer_outdated:
             self.world.begin_recording()

@@ -72,9 +72,8 @@ class WriteLedger:
     @contextmanager
     def watch_command(self, line: str, terminal: Terminal) -> Iterator[None]:
         """Apply the options of a command line that runs in this block. They last until its recovery has finished."""
+        self.set_snapshots_aside_if_restoring(line)
         words = shlex.split(line)
-        if "restore" in words and "--prefix" not in words:
-            self.set_snapshots_aside()
         with self.excuse_destruction():
             given_up = self._resolve_consent(words)
             self._given_up |= given_up
@@ -92,9 +91,11 @@ class WriteLedger:
             if not (self._world.state.recovery.unfinished or self.is_deleting()):
                 self._withdraw_consent(self._given_up.difference(*self._running_consents))
 
-    def set_snapshots_aside(self) -> None:
-        """Count the present snapshots as kept, because the user goes back to another one, and can restore them."""
-        self._set_aside |= self._list_snapshots().keys()
+    def set_snapshots_aside_if_restoring(self, line: str) -> None:
+        """Count the present snapshots as kept if the command line goes back to one. The user can restore them."""
+        words = shlex.split(line)
+        if "restore" in words and "--prefix" not in words:
+            self._set_aside |= self._list_snapshots().keys()
 
     def withdraw_consent_for_returned_members(self) -> None:
         """Owe the writes of the given-up members that serve again, because the user has not given up a working one."""
