@@ -125,6 +125,11 @@ def validate_snapshot_location(location: str) -> None:
             " stack's region, and restore it from there:\n"
             f"  aws s3 cp {format_command(path)} s3://YOUR_BUCKET/snapshot.db"
         )
+    if "/" not in location and snapshot_names.extract_timestamp(location):
+        raise CommandError(
+            f"{location!r} is only the name of a file: give the snapshot's whole address, which begins with s3://,"
+            " as etcd-resize snapshot --list prints it"
+        )
     if not BUCKET_NAME_PATTERN.fullmatch(parse_s3_uri(location).bucket):
         raise CommandError(
             f"{location!r} is not a location in S3: name a snapshot like s3://my-bucket/etcd/snapshots/monday.db,"
@@ -139,8 +144,9 @@ def require_single_snapshot_uri(uri: str, stack: str) -> None:
     """
     if not parse_s3_uri(uri).key or uri.endswith("/"):
         raise CommandError(
-            f"the stack {stack} exists, so name one snapshot, as etcd-resize snapshot --list prints them. If"
-            " its region is lost, add --region with that of the bucket"
+            f"the stack {stack} exists, so name one snapshot by its whole address, like s3://BUCKET/FOLDER/FILE, as"
+            " etcd-resize snapshot --list prints it. If the stack's region is lost, add --region with that of the"
+            " bucket"
         )
 
 

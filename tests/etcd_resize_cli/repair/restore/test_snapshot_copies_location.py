@@ -38,6 +38,14 @@ def test_invalid_location_is_explained(location: str, capsys: pytest.CaptureFixt
     assert f"{location!r} is not a location in S3" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("prefix", ["", "last-", "last-partial-"])
+def test_file_name_of_a_snapshot_is_not_taken_for_a_bucket(
+    prefix: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["restore", f"{prefix}20261220T155503Z-r42-etcd-1.db"]) == 1
+    assert "whole address, which begins with s3://" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("options", [[], ["--prefix", "/a/"]])
 @pytest.mark.parametrize("path", ["monday.db", "backups/last monday.db"])
 def test_local_file_must_be_uploaded(
