@@ -116,6 +116,10 @@ registry.
 
 The types that end in ``Id`` are parameter types. CloudFormation checks that the values of such parameters exist.
 """
+TAGGING_PERMISSIONS_WITHOUT_SCHEMA: Mapping[str, tuple[str, ...]] = {
+    "AWS::CloudFormation::Stack": ("cloudformation:TagResource", "cloudformation:UntagResource"),
+}
+"""The permissions for tags that a type's schema omits, although AWS's own managed policies have them."""
 
 
 @dataclass(frozen=True)
@@ -223,7 +227,8 @@ def _derive_permissions_for_type(
         handler: set(definition["handlers"].get(handler, {}).get("permissions", ())) for handler in handlers
     }
     tags = definition.get("tagging", {})
-    tagging = set(tags.get("permissions", ()))  # Any stack can be given tags.
+    # Any stack can be given tags, which it passes on to its resources.
+    tagging = {*tags.get("permissions", ()), *TAGGING_PERMISSIONS_WITHOUT_SCHEMA.get(resource_type, ())}
     always_needed = tagging.union(
         action for action in actions_by_handler["read"] if READ_ACTION_PATTERN.match(action)
     )

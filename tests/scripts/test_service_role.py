@@ -329,11 +329,25 @@ def test_role_can_encrypt_volumes_with_a_key_of_the_user(role: str) -> None:
     )
 
 
-def test_default_role_can_tag_a_new_key_but_no_key_with_an_alias() -> None:
+@pytest.mark.parametrize("action", ["kms:PutKeyPolicy", "kms:TagResource"])
+def test_default_role_can_set_up_a_new_key_but_no_key_with_an_alias(action: str) -> None:
     statements = resolve_template("role.yaml", {}).evaluate(_get_policy_statements("Cluster"))
-    assert is_allowed(statements, "kms:TagResource", "*")
+    assert is_allowed(statements, action, "*")
     key = f"arn:aws:kms:eu-west-1:{ACCOUNT}:key/1234abcd-12ab"
-    assert not is_allowed(statements, "kms:TagResource", key, {"kms:ResourceAliases": ["alias/billing"]})
+    assert not is_allowed(statements, action, key, {"kms:ResourceAliases": ["alias/billing"]})
+
+
+def test_prefix_role_is_not_allowed_to_change_the_policy_of_a_key() -> None:
+    assert "kms:PutKeyPolicy" not in _get_allowed_actions("Cluster", "Functions", role="prefix-role")
+
+
+@for_both_roles
+@pytest.mark.parametrize("action", ["cloudformation:TagResource", "cloudformation:UntagResource"])
+def test_role_can_tag_exactly_the_stacks_that_it_can_create(action: str, role: str) -> None:
+    (statement,) = (
+        entry for entry in _get_policy_statements("Functions", role) if action in as_list(entry["Action"])
+    )
+    assert "cloudformation:CreateStack" in statement["Action"]
 
 
 @for_both_roles

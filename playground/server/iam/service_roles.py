@@ -33,6 +33,7 @@ REQUIRED_PERMISSIONS = json.loads(Path(__file__).with_name("permissions.json").r
 """The permissions that CloudFormation needs for each resource type. ``make role`` generates the file."""
 NESTED_STACK_TYPE, FUNCTION_TYPE = "AWS::CloudFormation::Stack", "AWS::Lambda::Function"
 READ_UPLOAD_ACTION = "s3:GetObject"
+TAG_KEY_PREFIX = "aws:ResourceTag/"
 EC2_ARN_TYPES = {
     "AWS::EC2::Instance": "instance",
     "AWS::EC2::NetworkInterface": "network-interface",
@@ -118,7 +119,7 @@ def find_resource_permission_error(
     injected = denials.read_injected_denials(root_stack["StackName"], denials.SERVICE_ROLE_CALLER)
     principal_arn = f"arn:aws:sts::{account}:assumed-role/{role}/AWSCloudFormation"
     context: Record = {"route53:changeresourcerecordsetsrecordtypes": ["A", "SRV"]}
-    context |= {key.lower(): value for key, value in names.items() if key.startswith("aws:ResourceTag/")}
+    context |= {key.lower(): value for key, value in names.items() if key.startswith(TAG_KEY_PREFIX)}
     if operation != "create" and REQUIRED_PERMISSIONS.get(resource_type, {}).get("tagged"):
         context["aws:resourcetag/aws:cloudformation:stack-id"] = stack["StackId"]
         context["aws:resourcetag/aws:cloudformation:stack-name"] = stack["StackName"]
@@ -232,6 +233,23 @@ def _list_permissions_for_resource_operation(
         yield "iam:PassRole", names["Role"], {"iam:passedtoservice": "lambda.amazonaws.com"}
     if resource_type == NESTED_STACK_TYPE:
         yield "iam:PassRole", root_stack[ROLE_ARN_KEY], {"iam:passedtoservice": CLOUDFORMATION_PRINCIPAL}
+        yield from ((action, resource, {}) for action in _list_actions_to_tag_nested_stack(names))
+
+
+def _list_actions_to_tag_nested_stack(names: Mapping[str, str]) -> Iterator[str]:
+    """Yield the IAM actions that CloudFormation needs to give a nested stack the tags in ``names``."""
+    stack = _find_stack_record(names["name"]) or {}
+    current = internals.tag_map(stack.get("Tags"))
+    desired = {
+        key.removeprefix(TAG_KEY_PREFIX): value
+        for key, value in names.items()
+        if key.startswith(TAG_KEY_PREFIX) and not key.startswith(f"{TAG_KEY_PREFIX}aws:")
+    }
+
+    if desired.items() - current.items():
+        yield "cloudformation:TagResource"
+    if current.keys() - desired.keys():
+        yield "cloudformation:UntagResource"
 
 
 def _wrap_to_validate_and_store_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:

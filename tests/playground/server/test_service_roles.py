@@ -1,4 +1,4 @@
-"""Test which permissions the playground requires of a service role when an update replaces a resource."""
+"""Test which permissions the playground requires of a service role when an update replaces or tags a resource."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.aws import format_tags
 from playground.client.local import Playground
+from tests.playground.stack_client import StackClient
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack]
 
@@ -44,6 +46,13 @@ class SingleResourceStack:
         self._cloudformation.update_stack(StackName=self._name, TemplateBody=self._render_template(**changes))
         return self._playground.wait_for_stack_operation(self._name)
 
+    def set_tags(self, **tags: str) -> str:
+        """Replace the stack's tags, and return the stack's status."""
+        self._cloudformation.update_stack(
+            StackName=self._name, TemplateBody=self._render_template(), Tags=format_tags(tags)
+        )
+        return self._playground.wait_for_stack_operation(self._name)
+
     def _render_template(self, **changes: Any) -> str:
         resource = {"Type": self._resource_type, "Properties": self._properties | changes}
         return json.dumps({"Resources": {"Resource": resource}})
@@ -65,3 +74,21 @@ def test_update_in_place_and_replacement_need_only_their_own_permissions(playgro
     stack.put_policy("Deny", "logs:DeleteRetentionPolicy")
     assert stack.update() == "UPDATE_ROLLBACK_COMPLETE"
     assert stack.update(LogGroupName="retention-new") == "UPDATE_COMPLETE"
+
+
+def test_tags_of_a_nested_stack_need_their_own_permissions(cloud: StackClient) -> None:
+    url = cloud.upload_template("tagged", f"Resources: {{Log: {{Type: {LOG_GROUP_TYPE}}}}}")
+    stack = SingleResourceStack(cloud.playground, "tagged", "AWS::CloudFormation::Stack", TemplateURL=url)
+
+    stack.put_policy("Deny", "cloudformation:TagResource")
+    assert stack.set_tags(team="orders") == "UPDATE_ROLLBACK_COMPLETE"
+    assert "cloudformation:TagResource" in cloud.playground.get_failure_reason("tagged")
+
+    stack.put_policy("Deny", "cloudformation:UntagResource")
+    assert stack.set_tags(team="orders", stage="test") == "UPDATE_COMPLETE"
+    assert stack.set_tags(team="billing", stage="test") == "UPDATE_COMPLETE"
+    assert stack.set_tags(team="billing") == "UPDATE_ROLLBACK_COMPLETE"
+    assert "cloudformation:UntagResource" in cloud.playground.get_failure_reason("tagged")
+
+    stack.put_policy("Deny", "cloudformation:TagResource")
+    assert stack.set_tags(team="billing") == "UPDATE_COMPLETE"
