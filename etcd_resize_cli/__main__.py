@@ -26,6 +26,7 @@ from botocore.exceptions import (
 )
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
+from etcd_resize_cli.activity import show_activity
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.follow_up import add_global_options
 from etcd_resize_cli.global_options import GlobalOptions
@@ -146,8 +147,12 @@ def main(argv: list[str] | None = None) -> int:
         with wrap_output(includes_stdout=False):
             arguments = _parse_arguments(command_line or ["--help"])
         output = SUBCOMMANDS[arguments.command].classify_output(arguments)
-        # This filter is installed first, so that it sees the text after all other filters have changed it.
-        with wrap_output(includes_stdout=output is Output.MESSAGES), ExitStack() as output_context:
+        # These filters are installed first, so that they see the text after all other filters have changed it.
+        with (
+            show_activity(is_enabled=not getattr(arguments, "json", False)),
+            wrap_output(includes_stdout=output is Output.MESSAGES),
+            ExitStack() as output_context,
+        ):
             if arguments.command == "help":
                 return (status := print_topic(arguments.topic))
             if arguments.command == "completion":
@@ -207,13 +212,13 @@ def _run_command_and_report_errors(
     denials.reset()
     try:
         spec = SUBCOMMANDS[arguments.command]
-        options = read_global_options(arguments)
+        options = typed_options = read_global_options(arguments)
         if not (spec.creates_environment and selection.chooses_new_environment(options)):
             options = selection.resolve_global_options(options, needs_stack=spec.needs_stack)
         vars(arguments).update(options.target)
         with _install_output_filters(arguments, output_context):
             account = Account(options.region, options.profile)
-            name = _get_stack_name(options)
+            name = _get_stack_name(options, selection.describe_origin_of_stack_name(typed_options))
             output_context.enter_context(mark_unavailable_advice(account, name, arguments))
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
             if spec.needs_stack:
@@ -257,12 +262,12 @@ def _run_command_and_report_errors(
     return status
 
 
-def _get_stack_name(options: GlobalOptions) -> str:
-    """Return the name of the chosen stack. Raise CommandError if it may be impossible to encode."""
+def _get_stack_name(options: GlobalOptions, origin: str) -> str:
+    """Return the name of the chosen stack. Raise CommandError, which names its origin, if it cannot be encoded."""
     name = "etcd" if options.stack is None else options.stack
     if not name.isascii():
         raise CommandError(
-            "the name of a stack can have only ASCII letters, digits and hyphens: check --stack"
+            f"the name of a stack can have only ASCII letters, digits and hyphens: check {origin}"
         )
     return name
 

@@ -17,12 +17,14 @@ from typing import TypeVar
 
 from etcd_resize.errors import EtcdResizeError, Refused, Unavailable
 from etcd_resize.model.records import State
+from etcd_resize_cli.activity import hide_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, find_stack
 from etcd_resize_cli.cloud.s3 import stored_state
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.outages import read_through_outage
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terminal import is_in_foreground
 from etcd_resize_cli.terms import Consequence, Terms, compare_states, compare_terms
 
 ANNOUNCEMENT_SECONDS = 10.0
@@ -172,7 +174,8 @@ def _ask_for_stack_name(name: str, action: str, abort_message: str) -> None:
     """Ask the user to type the name of the stack as confirmation. Raise CommandError for any other input."""
     denials.warn_about_skipped_steps()
     print(f"Type the name of the stack, {name}, to {action}: ", end="", flush=True)
-    user_input = sys.stdin.readline()
+    with hide_activity():
+        user_input = sys.stdin.readline()
     if not user_input:
         raise CommandError(f"\n{abort_message}: without a terminal, add --yes")
     if user_input.strip() != name:
@@ -198,7 +201,8 @@ def announce_risks(risks: Iterable[str], *, wait: bool) -> None:
             " The option --yes skips this wait.",
             file=sys.stderr,
         )
-        is_cancelled = _wait_for_cancellation(time.monotonic() + ANNOUNCEMENT_SECONDS)
+        with hide_activity():
+            is_cancelled = _wait_for_cancellation(time.monotonic() + ANNOUNCEMENT_SECONDS)
     except KeyboardInterrupt:
         is_cancelled = True
     if is_cancelled:
@@ -226,9 +230,4 @@ def _wait_for_cancellation(deadline: float) -> bool:
 
 def _can_read_terminal() -> bool:
     """Return whether standard input is a terminal that this process can read. A background job would be stopped."""
-    if sys.stdin is None or not sys.stdin.isatty():
-        return False
-    try:
-        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
-    except OSError:  # It is not the controlling terminal, so job control does not apply.
-        return True
+    return is_in_foreground(sys.stdin)

@@ -14,6 +14,7 @@ from typing import Any
 
 import yaml
 
+from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.templates import TemplateLoader
 
@@ -45,7 +46,8 @@ def _build_release_from_checkout() -> Path:
     atexit.register(scratch.cleanup)
     folder = Path(scratch.name, "release")
     try:
-        release.build_and_write_artifacts(folder)
+        with report_activity("building the release"):
+            release.build_and_write_artifacts(folder)
     except BuildError as error:
         raise CommandError(str(error)) from error
     return folder

@@ -1,9 +1,10 @@
-"""Fit text to the width of a terminal, without breaking anything that the user may copy."""
+"""Examine a terminal, and fit text to its width without breaking anything that the user may copy."""
 
 from __future__ import annotations
 
 import os
 import re
+import termios
 from typing import Any
 
 from etcd_resize.model.formats.text import QUOTED_TEXT_PATTERN
@@ -16,11 +17,11 @@ _WORD = rf"(?:{QUOTED_TEXT_PATTERN}|`[^`\n]*`|\$\([^)\n]*\)|[^ \n])+"
 _PROSE_WORD = r"(?:after|and|before|for|if|or|says|shows|the|to|until|when|which|with)(?!\S)"
 _ARGUMENT = rf"(?<![.,;:]) (?!{_PROSE_WORD}){_WORD}"
 """An argument of a command in a sentence. The command ends with its clause, or where the sentence continues."""
-_CONTROL_SEQUENCE = r"\x1b\[[\d;?]*[A-Za-z]|\r"
+CONTROL_SEQUENCE = r"\x1b\[[\d;?]*[A-Za-z]|\r"
 _UNBREAKABLE_PATTERN = re.compile(
     "|".join(
         (
-            _CONTROL_SEQUENCE,
+            CONTROL_SEQUENCE,
             rf"{_LINE_START}(?:Next: )?{_PROGRAM} (?:{_WORD}| )*",  # A command on its own line.
             rf"""{_LINE_START}[\w"-]+(?: += |: [\["']).*""",  # A setting in TOML, HCL or YAML.
             rf"{_LINE_START}```(?s:.*?)```",  # A block of code in Markdown.
@@ -46,6 +47,28 @@ def get_terminal_width(stream: Any) -> int | None:
         return None
 
 
+def is_in_foreground(stream: Any) -> bool:
+    """Return whether a stream is a terminal for which this process is not a background job."""
+    if stream is None or not stream.isatty():
+        return False
+    try:
+        return os.tcgetpgrp(stream.fileno()) == os.getpgrp()
+    except OSError:  # It is not the controlling terminal, so job control does not apply.
+        return True
+
+
+def can_draw_status_line(stream: Any) -> bool:
+    """Return whether a stream is a terminal that no other program is using.
+
+    A pager in the same pipeline, and a prompt for a password, turn the terminal's echo off.
+    """
+    try:
+        _, _, _, local_modes, *_ = termios.tcgetattr(stream.fileno())
+    except (termios.error, OSError, ValueError):
+        return False
+    return bool(local_modes & termios.ECHO) and is_in_foreground(stream)
+
+
 def wrap_text(text: str, width: int | None) -> str:
     """Break the lines that are longer than ``width`` between words, and repeat their indentation.
 
@@ -60,7 +83,7 @@ def wrap_text(text: str, width: int | None) -> str:
     indentation = ""
     for match in _UNBREAKABLE_PATTERN.finditer(text):
         piece = match[0]
-        visible = re.sub(_CONTROL_SEQUENCE, "", piece)
+        visible = re.sub(CONTROL_SEQUENCE, "", piece)
         is_too_long = column + len(visible.partition("\n")[0]) > width
 
         if column == 0 and (line_start := _INDENTATION_PATTERN.match(text, match.start())):

@@ -14,7 +14,6 @@ from functools import cached_property
 from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
-from rich.console import Console
 
 from etcd_resize.model.certificates import certificate_operations as operations
 from etcd_resize.model.certificates.client_registry import SHARED_CLIENT_NAME
@@ -25,6 +24,7 @@ from etcd_resize_cli.access import bundles, connection
 from etcd_resize_cli.access.bundles import FolderStore
 from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
+from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
@@ -267,7 +267,6 @@ def revoke_certificates(application: Application, *, only_old: bool, disconnect:
     which closes the open connections. Raise CommandError if the revocation has not taken effect on all members.
     """
     name = application.name
-    console = create_console(stderr=True)
     request = operations.RevokeCertificates(
         application.stack.state_prefix, name, old=only_old, disconnects=disconnect
     )
@@ -275,7 +274,7 @@ def revoke_certificates(application: Application, *, only_old: bool, disconnect:
     note = "No member has been restarted, so open connections stay. To close them, run this command again."
     with (
         report_if_interrupted(note if disconnect else ""),
-        console.status("sending the revocation list to the members"),
+        report_activity("sending the revocation list to the members"),
     ):
         response = send_request(application.account, application.stack, request)
 
@@ -293,10 +292,10 @@ def revoke_certificates(application: Application, *, only_old: bool, disconnect:
         return
 
     print("The members restart one at a time, which closes the connections of all clients.")
-    print(f"Restarted {', '.join(_restart_members_with_progress(application, console))}.")
+    print(f"Restarted {', '.join(_restart_members_with_progress(application))}.")
 
 
-def _restart_members_with_progress(application: Application, console: Console) -> list[str]:
+def _restart_members_with_progress(application: Application) -> list[str]:
     """Make the provider function restart all members, print each of its steps, and return the members' names."""
 
     def restart_members() -> list[str]:
@@ -305,8 +304,8 @@ def _restart_members_with_progress(application: Application, console: Console) -
 
     watcher = None
     with denials.skip_on_error(PROGRESS_PURPOSE):  # The user may lack permission to read the stack's events.
-        watcher = StackWatcher(application.account, application.stack, console)
+        watcher = StackWatcher(application.account, application.stack, create_console(stderr=True))
     if watcher:
         return watcher.run_with_progress(restart_members)
-    with console.status("restarting"):
+    with report_activity("restarting the members"):
         return restart_members()

@@ -28,6 +28,8 @@ from etcd_resize_cli.errors import CommandError
 POLL_INTERVAL_SECONDS = 2.0
 OPERATION_START_TIMEOUT_SECONDS = 60.0
 """How long the stack may rest before the wait ends without a final event. No outdated answer is that old."""
+FUNCTION_WAIT_TEXT = "waiting for the provider function"
+"""What a spinner says while the function's log names no reason to wait."""
 PROGRESS_PURPOSE = "show all of the progress"
 
 Result = TypeVar("Result")
@@ -70,7 +72,7 @@ class StackWatcher:
         resting_since = 0.0
         describe = partial(describe_stack, self._account, self._stack.id)
 
-        with self._console.status(self._stack.name) as spinner:
+        with self._console.status(f"{self._stack.name}: waiting for CloudFormation") as spinner:
             while True:
                 previous_status = self._stack.status
                 # A new stack initially has no parameters.
@@ -128,12 +130,11 @@ class StackWatcher:
 
         # Use a daemon thread, so that Ctrl-C does not wait for the Lambda function, which keeps running.
         threading.Thread(target=run, daemon=True).start()
-        with self._console.status(self._stack.name) as spinner:
+        with self._console.status(f"{self._stack.name}: {FUNCTION_WAIT_TEXT}") as spinner:
             while wait([future], POLL_INTERVAL_SECONDS).not_done:
                 self._print_new_progress()
-                spinner.update(
-                    f"{self._stack.name}, {time.time() - self._start_time:.0f} s: {self._steps.wait_reason}"
-                )
+                reason = self._steps.wait_reason or FUNCTION_WAIT_TEXT
+                spinner.update(f"{self._stack.name}, {time.time() - self._start_time:.0f} s: {reason}")
         self._print_new_progress()
         return future.result()
 

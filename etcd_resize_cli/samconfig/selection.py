@@ -91,6 +91,12 @@ def resolve_global_options(options: GlobalOptions, *, needs_stack: bool) -> Glob
     return resolved
 
 
+def describe_origin_of_stack_name(options: GlobalOptions) -> str:
+    """Return the option or the setting that names the stack. ``options`` are those that the user has typed."""
+    environment = find_environment(options) if options.chooses_environment and not options.stack else None
+    return environment.describe_location("stack_name") if environment else "--stack"
+
+
 def find_environments_of_stack(options: GlobalOptions, stack: str, region: str) -> list[Environment]:
     """Return the environments with which ``sam deploy`` may update this stack. Raise CommandError for a broken file.
 

@@ -6,11 +6,11 @@ import argparse
 import sys
 
 from etcd_resize.model.maintenance.maintenance_operations import CompactAndDefragment, DefragmentAll
+from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_project_stack
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
@@ -48,7 +48,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         Prompt(account, stack, not arguments.yes, "discard the history").confirm_fixed_terms()
 
     request = CompactAndDefragment() if arguments.compact else DefragmentAll()
-    with create_console().status("defragmenting the members, one at a time"):
+    with report_activity("defragmenting the members, one at a time"):
         response = send_request(account, stack, request)
     if warning:
         response.pop("Warning", None)

@@ -6,13 +6,13 @@ import argparse
 
 from etcd_resize.planning.health.assessment import Role, assess_cluster
 from etcd_resize.planning.rules import find_members_that_block_joins
+from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, describe_own_template
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.errors import CommandError, UpdateError
@@ -75,7 +75,7 @@ def _require_healthy_voters(account: Account, stack: Stack) -> None:
     # The update can proceed without a health report.
     with (
         denials.skip_on_error("check the members' health", CommandError),
-        create_console().status("checking the members"),
+        report_activity("checking the members"),
     ):
         poll_until(are_all_voters_healthy, observation.WARM_UP_SECONDS, outage_timeout=0)
     if down:

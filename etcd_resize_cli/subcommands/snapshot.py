@@ -6,6 +6,7 @@ import argparse
 import sys
 
 from etcd_resize.model.maintenance.maintenance_operations import CheckSnapshot, CreateSnapshot
+from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack, get_project_stack
 from etcd_resize_cli.cloud.functions.invocations import (
     fetch_health_report,
@@ -41,10 +42,14 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     report = fetch_report_or_empty(lambda: fetch_health_report(account, stack))
     if warning := v2_keys.describe_snapshot_gap(report):
         print(f"Warning: {warning}", file=sys.stderr)
-    with report_if_interrupted("The snapshot has not been checked." if arguments.check else ""):
+    with (
+        report_if_interrupted("The snapshot has not been checked." if arguments.check else ""),
+        report_activity("taking the snapshot"),
+    ):
         response = send_request(account, stack, CreateSnapshot(on_demand=True))
     print(response.get("Snapshot") or response["Nothing"])
     if arguments.check:
-        check_result = send_request(account, stack, CheckSnapshot())
+        with report_activity("checking the snapshot"):
+            check_result = send_request(account, stack, CheckSnapshot())
         print_function_response(check_result)
     return 0

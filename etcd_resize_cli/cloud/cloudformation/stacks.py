@@ -198,7 +198,8 @@ def describe_stack(account: Account, name: str) -> Stack | None:
     try:
         (description, *_) = account.client("cloudformation").describe_stacks(StackName=name)["Stacks"]
     except ClientError as error:
-        if "does not exist" in str(error):
+        # Another error, such as one about a role, can have the same words.
+        if error.response["Error"].get("Code") == "ValidationError" and "does not exist" in str(error):
             return None
         raise
     return _parse_stack_description(account, description)
@@ -310,7 +311,7 @@ def get_stack(account: Account, name: str) -> Stack:
 
 def describe_missing_stack(account: Account, name: str) -> str:
     """Return the message for a stack that does not exist, with the clusters that the user may have meant."""
-    alternatives = "Check --stack"
+    alternatives = "Check its name"
     with denials.skip_on_error("list the other clusters", warn_if_denied=False):
         names = sorted(
             stack.name

@@ -20,6 +20,7 @@ from etcd_resize.model.health.report import (
 )
 from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, describe_own_template
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.report_parser import parse_report
@@ -41,7 +42,8 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
     client = account.client("lambda")
     function = f"{stack.name}-etcd-{name}"
     try:
-        response = client.invoke(FunctionName=function, Payload=json.dumps(event))
+        with report_activity(f"waiting for the function {function}"):
+            response = client.invoke(FunctionName=function, Payload=json.dumps(event))
     except client.exceptions.ResourceNotFoundException as missing:
         if stack.kind == StackKind.OWN_TEMPLATE:
             raise CommandError(describe_own_template(stack.name), "stack") from missing

@@ -15,6 +15,7 @@ from botocore.config import Config
 from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay, request_tokens
 from etcd_resize.aws.bucket import get_conflict_retry_delay
 from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
+from etcd_resize_cli import activity
 from etcd_resize_cli.cloud.session import denials, outages
 from etcd_resize_cli.cloud.session.rate_limits import RateLimiter
 from etcd_resize_cli.errors import CommandError
@@ -79,6 +80,7 @@ class Account:
         chosen_region = region or os.environ.get("AWS_REGION") or None
         self._profile = profile
         self._session = boto3.Session(profile_name=profile or None, region_name=chosen_region)
+        activity.register_handlers(self._session.events)
         denials.register_handlers(self._session.events)
         outages.register_handlers(self._session.events)
         request_tokens.register_handlers(self._session.events)

@@ -18,10 +18,10 @@ from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.maintenance import log_keys
 from etcd_resize.model.maintenance.log_keys import StoredLog
 from etcd_resize.model.maintenance.maintenance_operations import LogUploads, UploadMemberLogs
+from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, require_updatable
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.streams import escape_output
 
@@ -89,7 +89,7 @@ def _request_log_upload(account: Account, stack: Stack, member: str, hours: floa
     if not 0 < hours < math.inf:
         raise CommandError("--hours must be a number greater than 0, like 24 or 0.5")
     _require_member_log_support(stack)
-    with create_console(stderr=True).status(f"fetching the log of {member}"):
+    with report_activity(f"fetching the log of {member}"):
         return send_request(account, stack, UploadMemberLogs(member, hours))
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation import stacks
 from etcd_resize_cli.cloud.session import config_folder, denials
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
@@ -25,7 +25,7 @@ def fetch_advice(
     """
     denials.warn_about_skipped_steps()
     try:
-        with create_console().status("checking the cluster"):
+        with report_activity("checking the cluster"):
             stack = stacks.get_project_stack(account, name)
             situation, _ = observation.observe_stack(account, stack)
         verdict = judge_cluster(replace(situation, options=options))

@@ -144,3 +144,9 @@ def test_deploy_merges_the_command_line_into_the_settings_of_the_file(
     run(corrected.removeprefix("etcd-resize "))
     options = ("etcd-prod", "arn:role", {"team": "core", "stage": "prod"}, ["arn:topic"])
     assert deployments == [(*options, {"ClusterSize": size, "VolumeSize": "40"}) for size in "53"]
+
+
+def test_refused_stack_name_is_blamed_on_its_origin(run: Run) -> None:
+    Path("samconfig.toml").write_text(SAMCONFIG.replace("etcd-staging", "étcd"), encoding="utf-8")
+    assert "check stack_name in [staging.deploy.parameters] of" in run("status --config-env staging")[2]
+    assert "check --stack" in run("status --config-env staging --stack étcd")[2]

@@ -65,7 +65,7 @@ def test_connect_says_why_a_stack_has_no_endpoints(status: str, reason: str) -> 
     [
         (["orders", "etcd"], {}, "set --stack to its name: etcd, orders."),
         ([], {}, "This region has no other cluster."),
-        (["etcd"], {"get_template_summary": ACCESS_DENIED}, "Check --stack."),
+        (["etcd"], {"get_template_summary": ACCESS_DENIED}, "Check its name."),
     ],
 )
 def test_missing_stack_gets_the_other_clusters_and_the_region_before_the_advice_to_create_it(

@@ -1,0 +1,149 @@
+"""Test that a slow command says on a terminal what it is waiting for, and leaves all other output as it is."""
+
+from __future__ import annotations
+
+import io
+import re
+import sys
+import termios
+import time
+from collections.abc import Callable
+from contextlib import redirect_stdout
+from pathlib import Path
+
+import pytest
+
+from etcd_resize_cli import activity
+from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.activity import hide_activity, report_activity, show_activity
+from etcd_resize_cli.console import create_console
+from tests.support.account.clusters import create_account
+from tests.support.fakes.services.scripted_aws import Response, build_error, serve_scripted_aws
+from tests.support.processes.terminal import ERASED_LINE_PATTERN, record_terminal
+
+StayBusy = Callable[[], None]
+
+
+@pytest.fixture
+def stay_busy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> StayBusy:
+    """Shorten the delays, and return a function that blocks until the line has had two chances to appear."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(activity, "SILENCE_SECONDS", 0.0)
+    monkeypatch.setattr(activity, "REFRESH_SECONDS", 0.002)
+    refreshes: list[str] = []
+    refresh = activity._status_line.refresh
+
+    def refresh_and_count(description: str) -> None:
+        refresh(description)
+        refreshes.append(description)
+
+    def wait_for_refreshes() -> None:
+        expected = len(refreshes) + 2
+        deadline = time.monotonic() + 1  # Nothing is refreshed if the line is disabled.
+        while len(refreshes) < expected and (refreshes or time.monotonic() < deadline):
+            time.sleep(0.002)
+
+    monkeypatch.setattr(activity._status_line, "refresh", refresh_and_count)
+    return wait_for_refreshes
+
+
+def record_work(work: Callable[[], object], description: str = "working") -> str:
+    def run() -> None:
+        with show_activity(is_enabled=True), report_activity(description):
+            work()
+
+    return record_terminal(run)
+
+
+def list_drawn_lines(output: str) -> list[str]:
+    return re.findall(r"\r([^\r\n]*[^\r\n ]) *(?=\r(?!\n))", output)
+
+
+def test_slow_call_is_named_and_erased_before_the_result(stay_busy: StayBusy) -> None:
+    def respond_slowly(_request: object) -> Response:
+        stay_busy()
+        return build_error("AccessDenied", 403)
+
+    with serve_scripted_aws() as server:
+        server.respond = respond_slowly
+        output = record_terminal(lambda: main(["why"]))
+
+    assert "\rwaiting for AWS: cloudformation DescribeStacks (" in output
+    assert "waiting" not in ERASED_LINE_PATTERN.sub("", output)
+
+
+@pytest.mark.parametrize(
+    ("command", "description"),
+    [("status", "waiting for the function etcd-etcd-health"), ("snapshot", "taking the snapshot")],
+)
+def test_command_says_what_it_waits_for(stay_busy: StayBusy, command: str, description: str) -> None:
+    account = create_account("etcd")
+    account.lambda_.functions["etcd-etcd-maintenance"] = lambda _: {"Snapshot": "s3://bucket/a.db"}
+    account.before_call = lambda operation, _: operation == "invoke" and stay_busy()
+    assert f"\r{description} (" in record_terminal(lambda: account.run_command(command))
+
+
+def test_json_and_pipes_get_no_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(activity._status_line, "attach", lambda _: pytest.fail("the line is shown"))
+    account = create_account("etcd")
+    assert '"state"' in record_terminal(lambda: account.run_command("status", "--json"))
+    assert account.run("etcd-resize status").exit_status == 0
+
+
+def test_captured_output_has_only_the_result(stay_busy: StayBusy) -> None:
+    captured = io.StringIO()
+
+    def run() -> None:
+        with redirect_stdout(captured), show_activity(is_enabled=True), report_activity("working"):
+            stay_busy()
+            sys.stdout.write("--role-arn arn\n")
+
+    assert "\rworking (" in record_terminal(run)
+    assert captured.getvalue() == "--role-arn arn\n"
+
+
+def test_line_is_escaped_and_fits_one_row(stay_busy: StayBusy) -> None:
+    lines = set(list_drawn_lines(record_work(stay_busy, "\x1b[31m" + "x" * 100)))
+    assert [(len(line), line.isprintable()) for line in lines] == [(79, True)]
+
+
+def test_question_is_not_overwritten_and_the_line_returns_after_the_answer(stay_busy: StayBusy) -> None:
+    def ask() -> None:
+        sys.stderr.write("Continue? ")
+        sys.stderr.flush()
+        stay_busy()
+        with hide_activity():
+            stay_busy()
+            sys.stdout.write("yes\n")
+            stay_busy()
+            sys.stdout.write("typed\n")
+        stay_busy()
+
+    assert "Continue? yes\r\ntyped\r\n\rworking (" in record_work(ask)
+
+
+def test_password_prompt_of_another_program_is_not_overwritten(stay_busy: StayBusy) -> None:
+    def ask_for_password() -> None:
+        modes = termios.tcgetattr(sys.stderr)
+        modes[3] &= ~termios.ECHO
+        termios.tcsetattr(sys.stderr, termios.TCSANOW, modes)
+        stay_busy()
+        sys.stdout.write("asked\n")
+        stay_busy()
+
+    assert record_work(ask_for_password).endswith("asked\r\n")
+
+
+def test_spinner_keeps_its_row(stay_busy: StayBusy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TTY_COMPATIBLE", "1")
+    monkeypatch.setenv("TERM", "xterm")
+
+    def spin() -> None:
+        with create_console().status("spinning") as spinner:
+            spinner._live.refresh()
+            stay_busy()
+        stay_busy()
+
+    output = record_work(spin)
+    assert "working" not in output[output.index("spinning") : output.rindex("spinning")]
+    assert "working" in output[output.rindex("spinning") :]
