@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
+from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.aws import format_aws_error
+from etcd_resize.aws import format_aws_error, parse_busy_stack_status
 from etcd_resize.errors import DELETE_COMMAND, FAILED_DELETION_REMEDY, Refused
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
@@ -46,6 +48,7 @@ from etcd_resize_cli.deletion import (
 from etcd_resize_cli.deletion.declaration import read_declaration
 from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
 from etcd_resize_cli.deletion.preview import DeletionPreview, get_terms
+from etcd_resize_cli.deletion.running_update import require_no_running_update
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.messages import failure_report
@@ -76,6 +79,7 @@ def delete_cluster(
     """
     stack = get_cluster_stack(account, name)
     options = global_options.format_target()
+    require_no_running_update(stack, options)
     require_no_termination_protection(stack, options)
 
     declaration = read_declaration(account, stack)
@@ -126,6 +130,8 @@ class _Deletion:
         """The logical ID of the cluster's resource if it gets no Delete, and otherwise an empty string."""
         self._status = stack.status
         """The stack's status after the latest attempt."""
+        self._has_started = False
+        """Whether CloudFormation has accepted a request of this run to delete the stack."""
 
     def observe(self) -> DeletionPreview:
         """Return what the deletion would do now. Raise CommandError if it must not begin."""
@@ -282,16 +288,18 @@ class _Deletion:
         console = self._console
         force = self._force
 
-        if force:
-            self._announce_forced_deletion()
-            instance_power.disable_instance_protection(
-                account.client("ec2"), members.list_owned_instance_ids(account, stack)
-            )
-
         role_option = service_roles.choose_role_argument_for_stack_deletion(account, stack, console)
         try_delete = partial(self._try_delete_stack, role_option)
         earlier_state = None if force else unsaved_data.read_own_state(account, stack)
-        deleted = try_delete()
+        if force:
+            instances = members.list_owned_instance_ids(account, stack)
+            with self._undo_preparation_unless_started(instances):
+                self._store_forced_deletion(ForcedDeletion(stack.id, time.time()))
+                instance_power.disable_instance_protection(account.client("ec2"), instances)
+                deleted = try_delete()
+        else:
+            deleted = try_delete()
+
         if not deleted:
             self._require_saved_data_after_attempt(forecast, earlier_state)
         deleted = deleted or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
@@ -316,11 +324,23 @@ class _Deletion:
             explanation = failure_report.explain_last_failure(account, stack.id, StackStatus.DELETE_FAILED)
             raise CommandError("\n".join((explanation, *self._describe_next_step())))
 
-    def _announce_forced_deletion(self) -> None:
-        """Tell the provider function not to wait for the data that the user has given up. A failure costs only time."""
+    @contextmanager
+    def _undo_preparation_unless_started(self, instances: Sequence[str]) -> Iterator[None]:
+        """Protect the instances as before, and withdraw the forced deletion, if the block starts no deletion."""
+        ec2 = self._account.client("ec2")
+        protections = instance_power.list_enabled_protections(ec2, instances)
+        try:
+            yield
+        finally:
+            if not self._has_started:
+                instance_power.restore_protections(ec2, protections)
+                self._store_forced_deletion(ForcedDeletion())
+
+    def _store_forced_deletion(self, record: ForcedDeletion) -> None:
+        """Tell the provider function whether the user has given up the unsaved data. A failure costs only time."""
         try:
             store = open_state_store(self._account, self._stack)
-            store.write_forced_deletion(self._stack.state_prefix, ForcedDeletion(self._stack.id, time.time()))
+            store.write_forced_deletion(self._stack.state_prefix, record)
         except (CommandError, Refused) as error:
             denials.dismiss(error)
 
@@ -398,9 +418,16 @@ class _Deletion:
             self._keep_newest_snapshot()
 
         watcher = StackWatcher(account, stack, console)
-        account.client("cloudformation").delete_stack(
-            StackName=stack.id, DeletionMode=mode, **role_option, **retain_option
-        )
+        try:
+            account.client("cloudformation").delete_stack(
+                StackName=stack.id, DeletionMode=mode, **role_option, **retain_option
+            )
+        except ClientError as error:
+            # An update may have begun since the stack was described.
+            require_no_running_update(replace(stack, status=parse_busy_stack_status(error)), self._options)
+            raise
+        self._has_started = True
+
         self._status = watcher.wait_for_completion()
         is_complete = self._status == StackStatus.DELETE_COMPLETE
 

@@ -6,9 +6,10 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import product
 from typing import Any
 
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize_cli.cloud.ec2 import power_failures
@@ -20,6 +21,7 @@ from etcd_resize_cli.errors import CommandError
 
 EC2_CHANGE_TIMEOUT_SECONDS = 60.0
 """How long EC2 may take to apply a change to an instance's state or protection."""
+PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
 ZONE_FAILURE_ADVICE = "Its availability zone may have failed, or may lack capacity: run etcd-resize status"
 
 
@@ -92,9 +94,7 @@ def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
     the termination protection is therefore left over from an interrupted command, and gets both again. An instance
     that has neither stays unprotected.
     """
-    if not any(
-        is_protection_enabled(ec2, instance, name) for name in ("DisableApiStop", "DisableApiTermination")
-    ):
+    if not any(is_protection_enabled(ec2, instance, name) for name in PROTECTION_ATTRIBUTES):
         yield
         return
 
@@ -140,15 +140,28 @@ def _retry_on_error_codes(call: Callable[[], object], *codes: str) -> None:
 
 def disable_instance_protection(ec2: Any, instances: Iterable[str]) -> None:
     """Disable the stop and termination protection of the instances, and wait until EC2 reports the change."""
-    attributes = [
-        (instance, name) for instance in instances for name in ("DisableApiStop", "DisableApiTermination")
-    ]
+    attributes = list(product(instances, PROTECTION_ATTRIBUTES))
     for instance, name in attributes:
         ec2.modify_instance_attribute(InstanceId=instance, **{name: {"Value": False}})
     poll_until(
         lambda: not any(is_protection_enabled(ec2, *attribute) for attribute in attributes),
         EC2_CHANGE_TIMEOUT_SECONDS,
     )
+
+
+def list_enabled_protections(ec2: Any, instances: Iterable[str]) -> list[tuple[str, str]]:
+    """Return the instance and the name of the attribute for each protection that is enabled."""
+    attributes = product(instances, PROTECTION_ATTRIBUTES)
+    return [attribute for attribute in attributes if is_protection_enabled(ec2, *attribute)]
+
+
+def restore_protections(ec2: Any, protections: Iterable[tuple[str, str]]) -> None:
+    """Enable the result of ``list_enabled_protections`` again. A failure is a warning, so that the others follow."""
+    for instance, name in protections:
+        try:
+            ec2.modify_instance_attribute(InstanceId=instance, **{name: {"Value": True}})
+        except (BotoCoreError, ClientError) as error:
+            print(f"Warning: {instance} may have lost its protection {name}: {error}", file=sys.stderr)
 
 
 def is_protection_enabled(ec2: Any, instance: str, name: str) -> bool:

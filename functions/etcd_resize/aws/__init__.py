@@ -172,8 +172,8 @@ def get_error_code(problem: BaseException | None) -> str:
 
 
 def parse_busy_stack_status(error: Refused | ClientError) -> StackStatus:
-    """Return the status of the running operation for which CloudFormation has refused an update, or ``UNKNOWN``."""
-    match = re.search(r"is in (\w+_IN_PROGRESS) state", str(error))
+    """Return the status of the running operation for which CloudFormation has refused a change, or ``UNKNOWN``."""
+    match = re.search(r"(?:is in|while in status) (\w+_IN_PROGRESS)", str(error))
     return StackStatus(match[1]) if match else StackStatus.UNKNOWN
 
 

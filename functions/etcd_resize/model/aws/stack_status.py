@@ -137,6 +137,11 @@ class StackStatus(StrEnum):
         return self.startswith("DELETE_")
 
     @property
+    def blocks_deletion(self) -> bool:
+        """Return whether AWS refuses to delete the stack, because an update or an import has not ended."""
+        return self.is_changing and self.startswith(("UPDATE_", "IMPORT_"))
+
+    @property
     def is_in_rollback(self) -> bool:
         """Return whether a rollback has begun, and is not complete."""
         return "ROLLBACK" in self and not self.is_complete

@@ -81,7 +81,9 @@ class CloudFormationService:
 
     def get_template_summary(self, request: Document) -> Document:
         template = self._get_stack(request).template
+        transforms = template.get("Transform", [])
         return {
+            "DeclaredTransforms": transforms if isinstance(transforms, list) else [transforms],
             "ResourceTypes": [resource["Type"] for resource in template.get("Resources", {}).values()],
             "Parameters": [
                 {"ParameterKey": name, "ParameterType": parameter["Type"]}
@@ -160,6 +162,9 @@ class CloudFormationService:
         stack = (
             self._get_stack(request, "DELETE_FAILED") if retained or is_forced else self._get_stack(request)
         )
+        if stack.status.startswith(("UPDATE_", "IMPORT_")) and stack.status.endswith("_IN_PROGRESS"):
+            message = f"Stack [{stack.id}] cannot be deleted while in status {stack.status}"
+            raise build_error("ValidationError", message)
         if stack.is_protected:
             raise build_error("ValidationError", f"Stack [{stack.name}] has TerminationProtection enabled")
         if is_forced:
