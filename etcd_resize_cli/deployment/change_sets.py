@@ -45,6 +45,7 @@ from etcd_resize_cli.command_line import CommandLine
 from etcd_resize_cli.deployment import parameters, release_template, replacement
 from etcd_resize_cli.deployment.checks import preflight, user_resources
 from etcd_resize_cli.deployment.checks.release_change import find_release_change
+from etcd_resize_cli.deployment.checks.template_reuse import require_reusable_template
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.drift import Drift, print_samconfig_note
 from etcd_resize_cli.deployment.messages import existing_cluster, preview, risks
@@ -211,6 +212,8 @@ class StackChanger:
         if not stack.kind.is_foreign:
             release_template.check_numbers(requested)
 
+        options = self.command_line.global_options.format_target() if self.command_line else ""
+        require_reusable_template(self.account, stack, requested, options)
         image_parameter.require_image_parameter(self.account, stack, requested)
         self._run_preflight(requested, stack.parameters)
         announce_risks(risks.describe_empty_values(stack.parameters, StackParameters(requested)), wait=False)
