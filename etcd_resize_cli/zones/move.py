@@ -11,6 +11,7 @@ from rich.console import Console
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.planning.network.zones import find_critical_zone, has_critical_zone
 from etcd_resize.planning.replacement.healing import format_healing_token_prefix
 from etcd_resize_cli.cloud.cloudformation.events import is_operation_start
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_stack
@@ -18,8 +19,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.diagnosis.zones import survey
-from etcd_resize_cli.diagnosis.zones.findings import has_critical_zone
-from etcd_resize_cli.diagnosis.zones.placement import Layout, find_critical_zone
+from etcd_resize_cli.diagnosis.zones.placement import Layout
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 

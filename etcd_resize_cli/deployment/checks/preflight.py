@@ -18,6 +18,7 @@ from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.replacement import MEMBER_NUMBERS
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.network.hosted_zone_move import list_foreign_names
+from etcd_resize.planning.network.zones import describe_critical_zone
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize_cli.cloud.cloudformation.stacks import find_stack, get_stack
@@ -29,7 +30,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line import CommandLine
 from etcd_resize_cli.deployment.checks import kms_keys, quota
 from etcd_resize_cli.deployment.release_template import check_new_stack_settings, get_parameter_defaults
-from etcd_resize_cli.diagnosis.zones.placement import describe_critical_zone, suggest_safer_size
+from etcd_resize_cli.diagnosis.zones.placement import suggest_safer_size
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 

@@ -17,7 +17,7 @@ from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.health.report import (
     HealthReport,
 )
-from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
+from etcd_resize.planning.network.zones import count_needed_zones, describe_critical_zone, has_critical_zone
 from etcd_resize_cli.cloud.cloudformation.events import MEMBER_STACK_NAME_PATTERN
 from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
 from etcd_resize_cli.cloud.ec2.power_failures import (
@@ -28,12 +28,7 @@ from etcd_resize_cli.cloud.ec2.power_failures import (
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.sizing import suggest_larger_instance_type
-from etcd_resize_cli.diagnosis.zones.placement import (
-    Layout,
-    describe_critical_zone,
-    find_critical_zone,
-    suggest_safer_size,
-)
+from etcd_resize_cli.diagnosis.zones.placement import Layout, suggest_safer_size
 
 NO_CAPACITY_PATTERN = re.compile(
     r"sufficient \S+ capacity in the Availability Zone(?: you requested \((?P<zone>[\w-]+)\))?"
@@ -281,16 +276,11 @@ def get_voter_zones(report: HealthReport, instances: Iterable[MemberInstance]) -
     return [zones.get(member.address, "") for member in report.members if not member.learner]
 
 
-def has_critical_zone(zones: Collection[str]) -> bool:
-    """Return whether the voters could tolerate a failure, but one zone has too many of them."""
-    return len(zones) >= MIN_FAULT_TOLERANT_VOTERS and bool(find_critical_zone(zones))
-
-
 def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem | None:
-    """Return a warning if the loss of one zone would cost the quorum, although the VPC allows a better layout.
+    """Return a warning if the loss of one zone would cost the quorum, with the moves that the VPC allows.
 
     ``layout`` is None if the VPC could not be described. There is no warning while members join or leave, or if the
-    cluster has members whose zones are unknown.
+    cluster has members whose zones are unknown. If only another size helps, ``find_size_warning`` has the warning.
     """
     zones = get_voter_zones(situation.report, situation.instances)
     is_complete = all(zones) and len(zones) == len(situation.parameters.member_names)
@@ -309,7 +299,11 @@ def find_layout_warning(situation: Situation, layout: Layout | None) -> Problem 
         sorted(layout.member_names, key=lambda member: (launch_times.get(member, 0.0), member), reverse=True)
     )
     if not moves:
-        return None
+        remedy = (
+            f"{len(zones)} members need {count_needed_zones(len(zones))} zones. If the VPC lacks a subnet like theirs"
+            " in one of them, create it, and move members there with etcd-resize replace MEMBER --zone ZONE"
+        )
+        return None if find_size_warning(situation, layout) else Problem("zone", text, remedy)
 
     command = " && ".join(
         f"etcd-resize replace {' '.join(sorted(member for member in moves if moves[member] == target))} --zone {target}"

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.replacement import MEMBER_NUMBERS
+from etcd_resize.planning.network.zones import count_tolerated_failures, find_critical_zone
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 
@@ -59,26 +59,6 @@ def parse_member_number(name: str) -> int:
     return int(name.rpartition("-")[2])
 
 
-def find_critical_zone(zones: Collection[str]) -> str:
-    """Return a zone whose loss would cost the quorum, or an empty string. ``zones`` has one entry for each voter."""
-    return next(
-        (
-            zone
-            for zone, count in Counter(zones).most_common(1)
-            if count > _count_tolerated_failures(len(zones))
-        ),
-        "",
-    )
-
-
-def describe_critical_zone(zones: Sequence[str]) -> str:
-    """Describe the zone whose loss would cost the quorum. ``zones`` has one entry for each voter."""
-    zone = find_critical_zone(zones)
-    return (
-        f"the zone {zone} has {zones.count(zone)} of {len(zones)} members, so its loss would cost the quorum"
-    )
-
-
 def suggest_safer_size(zones: Sequence[str], next_zone: str) -> str:
     """Name the neighbouring sizes that survive the loss of any zone, or return an empty string if none is safer.
 
@@ -93,10 +73,6 @@ def suggest_safer_size(zones: Sequence[str], next_zone: str) -> str:
         if len(candidate) in MEMBER_NUMBERS and all(candidate) and not find_critical_zone(candidate)
     )
     return f"a ClusterSize of {sizes} would survive the loss of any zone" if sizes else ""
-
-
-def _count_tolerated_failures(size: int) -> int:
-    return size - compute_quorum_size(size)
 
 
 @dataclass(frozen=True)
@@ -254,7 +230,7 @@ class Layout:
         The result is empty if no move is needed, or if the VPC allows no such layout. ``members_by_preference``
         contains all members, beginning with those that should move first.
         """
-        limit = _count_tolerated_failures(len(members_by_preference))
+        limit = count_tolerated_failures(len(members_by_preference))
         counts = Counter(self.get_subnet(member).zone for member in members_by_preference)
         moves = {}
 

@@ -13,6 +13,7 @@ from etcd_resize.model.aws.instances import FAILED_ZONE_STATES, MemberInstance
 from etcd_resize.model.aws.stack_status import Phase
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.planning.network.vpc import Ec2Description, find_route_table, lacks_route_to_s3
+from etcd_resize.planning.network.zones import find_critical_zone
 from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.ec2 import power_failures
@@ -24,7 +25,7 @@ from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import findings
-from etcd_resize_cli.diagnosis.zones.placement import Layout, Network, Subnet, find_critical_zone
+from etcd_resize_cli.diagnosis.zones.placement import Layout, Network, Subnet
 
 
 def describe_layout(account: Account, stack: Stack, overrides: Mapping[str, str] | None = None) -> Layout:

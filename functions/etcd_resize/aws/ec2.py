@@ -213,6 +213,22 @@ class Instances:
             if (stop_date := _parse_scheduled_stop(status))
         }
 
+    def list_zones(self, instances: Sequence[str]) -> dict[str, str]:
+        """Return the availability zone of each of these instances, by instance ID.
+
+        Raise Refused if EC2 does not respond quickly, or does not know one of the instances.
+        """
+        if not instances:  # EC2 would describe all instances of the account.
+            return {}
+        with translate_aws_errors("look up the instances' availability zones"):
+            response = self._fast_failing_ec2.describe_instance_status(
+                InstanceIds=list(instances), IncludeAllInstances=True
+            )
+        return {
+            status["InstanceId"]: status.get("AvailabilityZone", "")
+            for status in response.get("InstanceStatuses", [])
+        }
+
     def list_failed_zones(self) -> frozenset[str]:
         """Return the names of the availability zones that EC2 reports as impaired or unavailable."""
         with translate_aws_errors("look up the availability zones"):

@@ -17,7 +17,7 @@ from etcd_resize.engine.dns.publisher import DnsPublisher
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Attributes
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import Retryable
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.dns_check import record_published_names
 from etcd_resize.maintenance.fencing import find_terminated_abandoned_instances
@@ -31,7 +31,9 @@ from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
+from etcd_resize.planning.network.zones import find_zone_warning
 from etcd_resize.planning.recovery.fencing import prune_unstopped_instances
+from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 
 logger = logging.getLogger(__name__)
 
@@ -115,6 +117,7 @@ def build_response(executor: StepExecutor, publisher: DnsPublisher, *, is_rollba
     warnings = (
         publisher.warning,
         response.format_address_warning(attributes.get("Endpoints", ""), obstacle),
+        _build_zone_warning(stack),
         *stack.stored_settings.warnings,
     )
     return {**attributes, "Warnings": "; ".join(filter(None, warnings)) or "none"}
@@ -151,3 +154,22 @@ def _add_dns_names_and_find_obstacle(
     if are_unresolvable:
         return f"{domain} does not resolve in the VPC, so check its DNS settings, and deploy a change"
     return ""
+
+
+def _build_zone_warning(stack: ManagedStack) -> str:
+    """Return a warning if the loss of one availability zone would cost the quorum, or else an empty string.
+
+    Nothing is said unless the voters are known to be exactly the stack's members. A failed lookup is only logged.
+    """
+    state = stack.state
+    instances = [managed.instance for managed in state.members]
+    if len(instances) < MIN_FAULT_TOLERANT_VOTERS or state.external_endpoints or not state.settled:
+        return ""
+
+    try:
+        zones = stack.services.instances.list_zones(instances)
+    except (Refused, Retryable) as reason:
+        logger.warning("cannot check whether the quorum depends on one zone: %s", reason)
+        return ""
+
+    return str(find_zone_warning([zones.get(instance, "") for instance in instances]) or "")

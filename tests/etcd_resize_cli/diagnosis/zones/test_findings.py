@@ -88,11 +88,11 @@ def build_launch_failure(message: str = NO_CAPACITY, age: float = 0.0) -> list[S
         (build_layout("a", 1), None),
         (build_layout("a", 2), None),
         (build_layout("a,b,c", 4), None),
-        (build_layout("a,b", zones="ab"), None),
-        (build_layout("a,b", zones="ab", extra=[Subnet("c", "c", is_public=True)]), None),
+        (build_layout("a,b", zones="ab"), ""),
+        (build_layout("a,b", zones="ab", extra=[Subnet("c", "c", is_public=True)]), ""),
     ],
 )
-def test_a_warning_needs_a_layout_that_survives_every_zone(layout: Layout, command: str | None) -> None:
+def test_a_command_needs_a_layout_that_survives_every_zone(layout: Layout, command: str | None) -> None:
     warning = find_layout_warning(build_situation(layout), layout)
     assert (warning and warning.command) == command
 
@@ -135,6 +135,23 @@ def test_size_gets_no_warning_unless_a_neighbour_is_known_to_be_safer(
     layout: Layout, fields: dict[str, Any]
 ) -> None:
     assert find_size_warning(replace(build_situation(layout), **fields), layout) is None
+
+
+@pytest.mark.parametrize("zones", ["a", "ab"])
+@pytest.mark.parametrize("size", range(3, 8))
+def test_critical_zone_is_named_although_the_vpc_has_no_other(size: int, zones: str) -> None:
+    situation = build_situation(layout := build_layout(",".join(zones), size, zones=zones))
+    verdict = judge_cluster(replace(situation, layout_warning=find_layout_warning(situation, layout)))
+    (warning,) = verdict.findings
+    assert (verdict.is_healthy, warning.command) == (True, "")
+    assert "its loss would cost the quorum" in warning.text
+    assert f"{size} members need {4 if size == 4 else 3} zones" in warning.remedy
+
+
+@pytest.mark.parametrize("fields", [{"status": "UPDATE_IN_PROGRESS"}, {"instances": ()}])
+def test_critical_zone_is_not_named_while_members_change_or_are_unknown(fields: dict[str, Any]) -> None:
+    layout = build_layout("a,b", zones="ab")
+    assert find_layout_warning(replace(build_situation(layout), **fields), layout) is None
 
 
 def test_size_is_judged_by_the_zones_of_the_instances() -> None:

@@ -44,7 +44,9 @@ class FakeInstances:
     power_actions: list[str] = field(default_factory=list)
     """The starts and restarts that the function has requested."""
     zone: str = "us-east-1b"
-    """The availability zone of all instances."""
+    """The availability zone that the status of an instance has, unless ``zones`` names one."""
+    zones: dict[str, str] = field(default_factory=dict)
+    """The availability zones of the instances that a test has placed."""
     failed_zones: frozenset[str] = frozenset()
     has_capacity: bool = True
     broken: str = ""
@@ -99,11 +101,15 @@ class FakeInstances:
             if instance in self.stopped
             else "running"
         )
-        return Ec2Status(state, self.scheduled_stops.get(instance, ""), self.zone)
+        return Ec2Status(state, self.scheduled_stops.get(instance, ""), self.zones.get(instance, self.zone))
 
     def list_scheduled_stops(self, instances: list[str]) -> dict[str, str]:
         self.raise_if_broken()
         return {instance: date for instance, date in self.scheduled_stops.items() if instance in instances}
+
+    def list_zones(self, instances: list[str]) -> dict[str, str]:
+        self.raise_if_broken()
+        return {instance: zone for instance, zone in self.zones.items() if instance in instances}
 
     def list_failed_zones(self) -> frozenset[str]:
         self.raise_if_broken()
