@@ -15,7 +15,7 @@ def deploy_in_zones(world: FakeStack, zones: Sequence[str]) -> str:
     world.resize(len(zones))
     instances = [managed.instance for managed in world.stack().state.members]
     world.instances.zones = dict(zip(instances, zones, strict=True))
-    return world.send_cluster_event(world.member_entries, "update")["Warnings"]
+    return world.send_cluster_event(world.member_entries, f"update to {zones}")["Warnings"]
 
 
 @pytest.mark.parametrize(
