@@ -146,6 +146,7 @@ class World:
         are deleted, too, because the playground holds their objects in memory.
         """
         if self.exists:
+            self._end_running_update()
             instances = [machine.instance for machine in self.machines]
             self.playground.unprotect_instances(*instances)
             if instances and 2 * sum(machine.state == "running" for machine in self.machines) <= len(
@@ -156,6 +157,15 @@ class World:
         if not self.exists:
             for bucket in self.list_buckets():
                 delete_bucket(self.playground.client("s3"), bucket)
+
+    def _end_running_update(self) -> None:
+        """Cancel a running update, and wait for its end, before which CloudFormation refuses a deletion."""
+        status = self.playground.get_stack_status(self.stack)
+        if status == "UPDATE_IN_PROGRESS":
+            with suppress(ClientError):  # The update may have ended in the meantime.
+                self._cloudformation.cancel_update_stack(StackName=self.stack)
+        if status.startswith("UPDATE_"):
+            self.playground.wait_for_stack_operation(self.stack)
 
     def wait_for_stack_operation(self) -> str:
         """Wait until no operation is in progress on the stack, and return the stack's status."""

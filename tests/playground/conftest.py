@@ -23,6 +23,8 @@ def handler(event, context):
     logging.getLogger().setLevel("INFO")
     logging.getLogger().info("logged %s", event["LogicalResourceId"])
     time.sleep(float(properties.get(request + "Seconds", 0)))
+    while os.path.exists(properties.get(request + "WaitsWhile", "")):
+        time.sleep(0.05)
     if request in properties.get("Silent", ""):
         return
     told = properties.get(request + "Fails", "")
@@ -82,5 +84,5 @@ def cloud(playground: Playground) -> StackClient:
 
 @pytest.fixture
 def marker(tmp_path: Path) -> Path:
-    """Return the path of a file that makes a Delete request fail for as long as it exists."""
+    """Return the path of a file that makes a request fail or wait for as long as it exists."""
     return tmp_path / "marker"

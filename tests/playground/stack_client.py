@@ -198,6 +198,6 @@ def _build_stack_arguments(template: str, parameters: dict[str, str]) -> dict[st
     declared = yaml.load(template, TemplateLoader).get("Parameters", {})  # noqa: S506 - a safe one
     return {
         "TemplateBody": template,
-        "Capabilities": ["CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND"],
+        "Capabilities": ["CAPABILITY_NAMED_IAM", "CAPABILITY_AUTO_EXPAND"],
         "Parameters": to_api_parameters({name: parameters[name] for name in parameters if name in declared}),
     }

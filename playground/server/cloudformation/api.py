@@ -56,6 +56,7 @@ def install_engine(engine: Engine) -> None:
     _patch_cancel_update(engine)
     _patch_continue_rollback(engine)
     _reject_change_sets_unless_updatable()
+    _reject_deletion_during_update()
     _keep_deleted_stacks()
     enable_intrinsic_functions_in_conditions()
     apply_conditions_to_change_sets()
@@ -212,6 +213,22 @@ def _reject_change_sets_unless_updatable() -> None:
         )
 
     actions |= {"CreateChangeSet": create_change_set, "ExecuteChangeSet": execute_change_set}
+
+
+def _reject_deletion_during_update() -> None:
+    """Patch DeleteStack to reject a stack until its update has ended, including the rollback and the cleanup."""
+    actions = internals.handlers._ACTION_HANDLERS
+    delete = actions["DeleteStack"]
+
+    def delete_stack(parameters: Record) -> Any:
+        name = parameters.get("StackName", [""])[0]
+        status = _find_stack_record(name).get("StackStatus", "")
+        if status.startswith("UPDATE_") and status.endswith("_IN_PROGRESS"):
+            message = f"Stack [{name}] cannot be deleted while in status {status}"
+            return internals.handlers._error("ValidationError", message)
+        return delete(parameters)
+
+    actions["DeleteStack"] = delete_stack
 
 
 def _keep_deleted_stacks() -> None:

@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping
 
 from playground.server import internals
 from playground.server.cloudformation.deletion import CLEANUP_DELETE_ATTEMPTS, Deletion, format_failure_reason
+from playground.server.cloudformation.exports import find_export_in_use_error, publish_exports
 from playground.server.cloudformation.graph import CancellationToken, Graph, walk_graph
 from playground.server.cloudformation.resource_handlers import (
     Failed,
@@ -132,11 +133,12 @@ class Deployment:
             self.failure_reason
             or self._format_failures()
             or ("User Initiated" if self.cancel.is_set() else "")
+            or find_export_in_use_error(self.stack.id, exports)
         )
         if self.failure_reason:
             return False
         self.stack.record["Outputs"] = outputs
-        internals.exports.update(exports)
+        publish_exports(self.stack.id, exports)
         self.stack.set_status(
             "CREATE_COMPLETE" if self._operation == "CREATE" else "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"
         )

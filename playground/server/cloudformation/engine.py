@@ -10,6 +10,7 @@ returns. Its modules are, from top to bottom:
     deletion.py           deletes resources for a stack deletion, a rollback or a cleanup
     resource_handlers.py  handles one resource, along with custom_resources.py and nested_stacks.py
     stack.py              wraps a stack's record, and evaluates its template
+    exports.py            publishes a stack's exports, and protects those that are in use
     graph.py              walks a dependency graph in parallel
 """
 
@@ -47,8 +48,7 @@ class Engine:
         self._finished_events: dict[str, threading.Event] = {}
         """The event that is set when a stack's latest deployment has finished, by stack ID."""
         self._pending_deletions: set[str] = set()
-        """The IDs of stacks whose deletion is waiting for a deployment to finish. Such a deployment is not rolled
-        back."""
+        """The IDs of stacks whose deletion waits for their creation to end, which is then not rolled back."""
 
     def set_status_unless_in_progress(self, name: str, status: str) -> None:
         """Set a stack's status, unless another operation on the stack is in progress.

@@ -283,14 +283,15 @@ class SecurityGroupHandler(MinistackHandler):
 
 
 class IamPolicyHandler(MinistackHandler):
-    """The handler for managed policies and for roles with inline policies, which enforces IAM's size limits."""
+    """The handler for managed policies and for roles with inline policies, which enforces IAM's limits."""
 
     def create(self, request: ResourceRequest) -> ResourceResult:
         """Create a managed policy or a role.
 
-        Raise Failed if a policy is too large, or if the role refers to a customer managed policy that does not
-        exist.
+        Raise Failed if the name is taken, if a policy is too large, or if the role refers to a customer managed
+        policy that does not exist.
         """
+        self._check_name_is_free(request, {})
         self._check_policy_sizes(request)
         for arn in request.properties.get("ManagedPolicyArns", ()):
             if ":aws:policy/" not in arn and arn not in internals.iam._policies:
@@ -300,9 +301,18 @@ class IamPolicyHandler(MinistackHandler):
         return super().create(request)
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
-        """Update the policy or role, or raise Failed if it is too large."""
+        """Update the policy or role, or raise Failed if its new name is taken, or if it is too large."""
+        self._check_name_is_free(request, old_properties)
         self._check_policy_sizes(request)
         return super().update(request, old, old_properties)
+
+    def _check_name_is_free(self, request: ResourceRequest, old_properties: Record) -> None:
+        """Raise Failed if a role asks for the name of another one. IAM ignores the case of names."""
+        name = request.properties.get("RoleName")
+        if not name or name == old_properties.get("RoleName"):
+            return
+        if name.lower() in {taken.lower() for taken, _ in list(internals.iam._roles.items())}:
+            raise Failed(f"Resource of type '{request.type}' with identifier '{name}' already exists.")
 
     def _check_policy_sizes(self, request: ResourceRequest) -> None:
         """Raise Failed if the policies exceed IAM's size limits, which do not count whitespace."""

@@ -15,6 +15,8 @@ from playground.server.internals import Record
 ENCRYPTION_HEADER = "x-amz-server-side-encryption"
 KMS_KEY_HEADER = f"{ENCRYPTION_HEADER}-aws-kms-key-id"
 BUCKET_KEY_HEADER = f"{ENCRYPTION_HEADER}-bucket-key-enabled"
+AWS_MANAGED_KEY_ALIAS = "alias/aws/s3"
+"""The key that S3 uses if a request asks for KMS, but names no key. All principals of the account may use it."""
 KMS_ERRORS_BY_KEY_STATE = {
     "Disabled": ("KMS.DisabledException", "disabled"),
     "PendingDeletion": ("KMS.KMSInvalidStateException", "pending deletion"),
@@ -28,6 +30,7 @@ def install_encryption() -> None:
     """Patch ministack."""
     _apply_bucket_encryption()
     _encrypt_objects_by_default()
+    _accept_kms_without_key_id()
     _check_keys_of_whole_objects()
     _check_keys_of_copies_and_parts()
 
@@ -109,13 +112,26 @@ def _encrypt_objects_by_default() -> None:
     )
 
 
+def _accept_kms_without_key_id() -> None:
+    """Make S3 accept a write that asks for KMS without naming a key, as the CDK's uploads do."""
+    resolve_write = internals.s3._resolve_sse_write_headers
+
+    def resolve_write_with_default_key(headers: Record, bucket: str) -> Any:
+        if headers.get(ENCRYPTION_HEADER) == "aws:kms" and not headers.get(KMS_KEY_HEADER):
+            arn = f"arn:aws:kms:{internals.get_region()}:{internals.get_account_id()}:{AWS_MANAGED_KEY_ALIAS}"
+            headers = {**headers, KMS_KEY_HEADER: arn}
+        return resolve_write(headers, bucket)
+
+    internals.s3._resolve_sse_write_headers = resolve_write_with_default_key
+
+
 def _find_key_error(name: str, bucket: str = "") -> Any:
     """Return S3's response if it cannot use this key, or None. Pass the ``bucket`` for a new object.
 
     A key that was deleted along with its stack keeps working, so that tests can connect to the members after a failed
     stack deletion.
     """
-    if not name:
+    if not name or name.endswith(AWS_MANAGED_KEY_ALIAS):
         return None
     error, key = internals.s3._error, find_kms_key(name)
     if key is None:

@@ -17,6 +17,7 @@ from etcd_resize.model.records import State
 from etcd_resize.planning.network.dns import PROPAGATION_SECONDS
 from etcd_resize.planning.recovery.phases import Observation, enter_stopping
 from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize_cli.cloud.iam.roles import ROLE_STACK_NAME
 from playground.client.account import DeploymentResult
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
@@ -97,17 +98,28 @@ def deploy_extra_member(
     return release.playground.deploy(extra_stack.stack, values, template=release.folder / template)
 
 
+def deploy_role_of_release(
+    release: BuiltRelease, shell: DocShell, request: pytest.FixtureRequest
+) -> dict[str, str]:
+    """Give the account the service role of a release until the test ends, and return the outputs of its stack.
+
+    An account has only one role of that name, so this updates the role's stack if another test has left one.
+    """
+    options = "--capabilities CAPABILITY_NAMED_IAM --no-fail-on-empty-changeset"
+    template = release.folder / "role.yaml"
+    shell.run_commands(
+        [f"aws cloudformation deploy --stack-name {ROLE_STACK_NAME} --template-file {template} {options}"]
+    )
+    request.addfinalizer(lambda: shell.run_commands(["etcd-resize role --delete"]))
+    return release.playground.get_outputs(ROLE_STACK_NAME)
+
+
 def deploy_under_role_of_release(
     release: BuiltRelease, world: World, shell: DocShell, request: pytest.FixtureRequest, **parameters: str
 ) -> None:
     """Create a stack of a release with one member, and give it the service role and the boundary of that release."""
     playground = release.playground
-    deploy_role = (
-        "aws cloudformation deploy --stack-name etcd-resize-role --capabilities CAPABILITY_NAMED_IAM"
-    )
-    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
-    request.addfinalizer(lambda: shell.run_commands(["etcd-resize role --delete"]))
-    role = playground.get_outputs("etcd-resize-role")
+    role = deploy_role_of_release(release, shell, request)
     parameters |= {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
     parameters["PermissionsBoundary"] = role["PermissionsBoundary"]
     deployment = playground.deploy(world.stack, parameters, template=release.template)
@@ -266,15 +278,11 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
     ids=files.get_archive_version,
 )
 def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     playground, world = release.playground, new_world(release.playground, "bounded")
     shell = DocShell(world, tmp_path)
-    deploy_role = (
-        "aws cloudformation deploy --stack-name etcd-resize-role --capabilities CAPABILITY_NAMED_IAM"
-    )
-    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
-    role = playground.get_outputs("etcd-resize-role")
+    role = deploy_role_of_release(release, shell, request)
     parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
     parameters["PermissionsBoundary"] = role["PermissionsBoundary"]
     assert playground.deploy(world.stack, parameters, template=release.template).ok
@@ -284,10 +292,7 @@ def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
     assert (playground.describe_stack(world.stack) or {})["RoleARN"] == role["RoleArn"]
     assert machines.items() < world.fingerprint_machines().items()
     assert "service role" not in shell.run_commands(["etcd-resize status"])
-
-    # Later tests create a role of the same name in other stacks.
     world.delete()
-    shell.run_commands(["etcd-resize role --delete"])
 
 
 @pytest.mark.parametrize(
@@ -301,17 +306,16 @@ def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
     ids=files.get_archive_version,
 )
 def test_names_of_a_release_resolve_throughout_its_update_and_rollbacks_with_its_boundary(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     """The old release's function handles the rollback. That of 0.8 would not publish a withdrawn address again."""
     playground, world = release.playground, new_world(release.playground, "renamed")
     if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     shell = DocShell(world, tmp_path)
-    deploy_role = "aws cloudformation deploy --stack-name role-of-release --capabilities CAPABILITY_NAMED_IAM"
-    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
+    role = deploy_role_of_release(release, shell, request)
     parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}
-    parameters["PermissionsBoundary"] = playground.get_outputs("role-of-release")["PermissionsBoundary"]
+    parameters["PermissionsBoundary"] = role["PermissionsBoundary"]
     assert playground.deploy(world.stack, parameters, template=release.template).ok
     endpoints = playground.get_outputs(world.stack)["ClientEndpoints"]
     names = ("renamed.internal", "renamed-1.renamed.internal", "renamed-2.renamed.internal")
@@ -343,7 +347,6 @@ def test_names_of_a_release_resolve_throughout_its_update_and_rollbacks_with_its
         assert_names_lead_to_the_machines()
     assert playground.get_outputs(world.stack)["Warnings"] == "none"
     world.delete()
-    shell.run_commands(["aws cloudformation delete-stack --stack-name role-of-release"])
 
 
 @pytest.mark.long
@@ -351,13 +354,10 @@ def test_names_of_a_release_resolve_throughout_its_update_and_rollbacks_with_its
     "release", [OLDER_RELEASES[-1], LATEST_RELEASE], indirect=True, ids=files.get_archive_version
 )
 def test_events_find_their_turns_in_an_update_and_its_rollback_under_the_role_of_a_release(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     playground, world = release.playground, new_world(release.playground, f"dated{release.version[1]}")
-    shell, role_stack = DocShell(world, tmp_path), f"role-of-{world.stack}"
-    deploy_role = f"aws cloudformation deploy --stack-name {role_stack} --capabilities CAPABILITY_NAMED_IAM"
-    shell.run_commands([f"{deploy_role} --template-file {release.folder}/role.yaml"])
-    role = playground.get_outputs(role_stack)
+    role = deploy_role_of_release(release, DocShell(world, tmp_path), request)
     parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
     parameters["PermissionsBoundary"] = role["PermissionsBoundary"]
     assert playground.deploy(world.stack, parameters, template=release.template).ok
@@ -380,7 +380,6 @@ def test_events_find_their_turns_in_an_update_and_its_rollback_under_the_role_of
     assert "handling the event of Cluster" in log
     assert FALLBACK_WARNING not in log
     world.delete()
-    shell.run_commands([f"aws cloudformation delete-stack --stack-name {role_stack}"])
 
 
 def exercise_command(shell: DocShell, world: World, command: str, client: str, size: int) -> None:
@@ -733,3 +732,29 @@ def test_cluster_that_has_migrated_with_release_0_7_imports_its_ca_after_the_upd
         old.run_etcdctl("put", "key", "after", endpoints=world.endpoints)
         shell.run_commands([f"etcd-resize restore {snapshot} --yes"])
         assert old.run_etcdctl("get", "key", endpoints=world.endpoints).split() == ["key", "before"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "release",
+    [archive for archive in files.list_release_archives() if "0.17.0" in archive.name],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_tags_that_the_role_of_release_0_17_may_not_pass_on_lead_to_its_update(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    world = new_world(release.playground, "untagged")
+    shell, add_tag = DocShell(world, tmp_path), "etcd-resize deploy --tag team=orders"
+    deploy_under_role_of_release(release, world, shell, request)
+    machines = world.fingerprint_machines()
+
+    shell.run_commands([f"! {add_tag}"])
+    assert world.status == "UPDATE_ROLLBACK_COMPLETE"
+    explanation = " ".join(shell.run_commands(["etcd-resize why"]).split())
+    assert "cloudformation:TagResource" in explanation
+    assert re.search(r"etcd-resize (--stack untagged )?role\b", explanation), explanation
+
+    shell.deploy(["etcd-resize role", add_tag])
+    assert world.fingerprint_machines() == machines
+    world.delete()
