@@ -81,19 +81,23 @@ class SubcommandParser(SuggestingParser):
     def __init__(self, *, module_name: str = "", **options: Any) -> None:
         super().__init__(**options)
         self._pending_module_name = module_name
+        self._module: object = None
 
     def load_arguments(self) -> None:
         """Import the subcommand's module and add its arguments, unless that has been done."""
         if self._pending_module_name:
-            module = load_subcommand(self._pending_module_name)
+            self._module = load_subcommand(self._pending_module_name)
             self._pending_module_name = ""
-            if hasattr(module, "add_arguments"):
-                module.add_arguments(self)
+            if hasattr(self._module, "add_arguments"):
+                self._module.add_arguments(self)
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Load the subcommand's arguments, and parse the command line."""
+        """Load the subcommand's arguments, parse the command line, and let the module check what argparse cannot."""
         self.load_arguments()
-        return super().parse_known_args(args, namespace)
+        arguments, unparsed = super().parse_known_args(args, namespace)
+        if hasattr(self._module, "check_usage"):
+            self._module.check_usage(self, arguments)
+        return arguments, unparsed
 
 
 def load_subcommand(module_name: str) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import time
 
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.text import format_command
@@ -25,6 +26,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.messages import client_advice
+from etcd_resize_cli.repair.messages.point_in_time_texts import PrefixSelection
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.restore import lease_preview, prefix_restore, snapshot_copies
@@ -43,6 +45,7 @@ from etcd_resize_cli.subcommands.stack_changes import (
     upload_and_deploy,
     warn_about_ignored_stack_options,
 )
+from etcd_resize_cli.subcommands.times import parse_past_time
 
 FULL_RESTORE_OPTIONS = ("leases", "give_up", "abandon", *STACK_OPTIONS)
 """The options of ``restore`` that apply only to a whole snapshot or a new stack."""
@@ -56,8 +59,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of ``etcd-resize restore``."""
     parser.add_argument(
         "snapshot",
+        nargs="?",
         metavar="SNAPSHOT",
-        help="like s3://my-bucket/etcd/snapshots/monday.db, or s3://my-copies/ for the newest copy",
+        help="like s3://my-bucket/etcd/snapshots/monday.db, or s3://my-copies/ for the newest copy; optional with"
+        " --before",
     )
     parser.add_argument(
         "--prefix",
@@ -66,6 +71,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--overwrite", action="store_true", help="with --prefix, also reset the keys whose values differ"
+    )
+    parser.add_argument(
+        "--before",
+        action="append",
+        metavar="TIME",
+        help='with --prefix, take the keys as they were just before this time, like "2027-01-04 14:05" or 20m',
     )
 
     # These abbreviations meant --profile before --prefix existed, and argparse would now find them ambiguous.
@@ -77,25 +88,31 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_stack_change_options(parser)
 
 
+def check_usage(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> None:
+    """Exit with a usage error if the snapshot is missing, and there is no time by which to find one."""
+    if arguments.snapshot is None and arguments.before is None:
+        alternative = " or --before" if arguments.prefix else ""
+        parser.error(f"the following arguments are required: SNAPSHOT{alternative}")
+
+
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Restore a snapshot into the existing stack, or create a new stack from the snapshot.
 
     With ``--prefix``, only some keys are restored, and the cluster keeps running.
     """
-    snapshot_copies.validate_snapshot_location(arguments.snapshot)
-    if arguments.prefix is not None or arguments.overwrite:
+    if arguments.prefix is not None or arguments.overwrite or arguments.before is not None:
         prefix_restore.restore_prefix(
             account,
             name,
-            arguments.snapshot,
+            arguments.snapshot or "",
             _parse_prefix_arguments(arguments),
             create_console(),
-            overwrite=arguments.overwrite,
             dry_run=arguments.dry_run,
             needs_confirmation=not arguments.yes,
         )
         return 0
 
+    snapshot_copies.validate_snapshot_location(arguments.snapshot)
     stack = find_project_stack(account, name)
     if stack and stack.was_created:
         snapshot_copies.require_single_snapshot_uri(arguments.snapshot, name)
@@ -188,12 +205,20 @@ def _print_undo_command(before: dict[str, int] | None, after: dict[str, int] | N
         print(f"To undo this restore later, run:\n  etcd-resize restore {format_command(newest)}")
 
 
-def _parse_prefix_arguments(arguments: argparse.Namespace) -> bytes:
-    """Return the prefix as the bytes that the user has typed. Raise an error if the arguments do not fit together."""
+def _parse_prefix_arguments(arguments: argparse.Namespace) -> PrefixSelection:
+    """Return the keys that the user has selected. Raise an error if the arguments do not fit together."""
     if arguments.prefix is None:
-        raise CommandError("--overwrite needs --prefix, like --prefix /config/orders/")
+        option = "--overwrite" if arguments.before is None else "--before"
+        raise CommandError(f"{option} needs --prefix, like --prefix /config/orders/")
     if len(arguments.prefix) > 1:
         raise CommandError("--prefix can be given only once: run the command for each prefix")
+    if len(arguments.before or ()) > 1:
+        raise CommandError("--before can be given only once")
+
+    # The time comes first, because the second word of an unquoted one passes for a snapshot.
+    before = parse_past_time(arguments.before[0], time.time()) if arguments.before else None
+    if arguments.snapshot is not None:
+        _check_single_snapshot_uri(arguments.snapshot)
 
     options = list_given_options(arguments, FULL_RESTORE_OPTIONS)
     if unexpected := [*options, *arguments.words]:
@@ -201,13 +226,17 @@ def _parse_prefix_arguments(arguments: argparse.Namespace) -> bytes:
             f"--prefix restores only keys, and changes neither leases nor the stack: leave out {' '.join(unexpected)}"
         )
 
-    bucket, key = parse_s3_uri(arguments.snapshot)
-    has_bucket_and_key = arguments.snapshot.startswith("s3://") and bucket and key
+    prefix = os.fsencode(arguments.prefix[0])
+    check_prefix(prefix)
+    return PrefixSelection(prefix, arguments.overwrite, before)
+
+
+def _check_single_snapshot_uri(uri: str) -> None:
+    snapshot_copies.validate_snapshot_location(uri)
+
+    bucket, key = parse_s3_uri(uri)
+    has_bucket_and_key = uri.startswith("s3://") and bucket and key
     if not has_bucket_and_key or key.endswith("/"):
         raise CommandError(
             "--prefix needs the URI of one snapshot, as etcd-resize snapshot --list prints them"
         )
-
-    prefix = os.fsencode(arguments.prefix[0])
-    check_prefix(prefix)
-    return prefix

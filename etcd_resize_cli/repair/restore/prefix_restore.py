@@ -7,22 +7,27 @@ cause a full restore, whichever release the stack runs.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import replace
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from uuid import uuid4
 
 from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console
 
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.maintenance.maintenance_operations import CreateSnapshot
 from etcd_resize.model.probes.key_values import encode_key
 from etcd_resize.model.recovery.prefix_restore import (
     PROOF_FILE,
     SNAPSHOT_FILE,
+    HistoryGap,
     PrefixRestorePlan,
     PrefixRestoreProgress,
     PrefixRestoreRequest,
     format_run_folder,
 )
+from etcd_resize.planning.recovery.point_in_time import SnapshotTimeline
 from etcd_resize.planning.recovery.prefix_restore import format_key
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.keys import KEY_FILE
@@ -33,26 +38,52 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     require_operable,
 )
 from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.s3.snapshots import list_snapshots
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import Prompt
+from etcd_resize_cli.repair.messages import point_in_time_texts
 from etcd_resize_cli.repair.messages import prefix_restore_texts as texts
+from etcd_resize_cli.repair.messages.point_in_time_texts import PrefixSelection
 
 RESUME_ADVICE = "Keys that are already restored stay. To restore the others, run the same command again."
+OLD_FUNCTIONS_TEXT = (
+    "the stack's functions do not know --before, so no key was written: run etcd-resize deploy first"
+)
+
+
+class _MissingStateError(Exception):
+    """A snapshot lacks the state of the keys at the selected time."""
+
+    def __init__(self, gap: HistoryGap) -> None:
+        super().__init__(gap.cause)
+        self.gap = gap
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """The complete comparison of the cluster with one snapshot."""
+
+    snapshot: str
+    plan: PrefixRestorePlan
+    obstacle: str
+    """The reason why the plan cannot be applied, or empty if it can."""
 
 
 def restore_prefix(
     account: Account,
     name: str,
     snapshot: str,
-    prefix: bytes,
+    selection: PrefixSelection,
     console: Console,
     *,
-    overwrite: bool,
     dry_run: bool,
     needs_confirmation: bool,
 ) -> None:
-    """Show how a snapshot differs from the cluster under a prefix, and restore the keys after confirmation."""
+    """Show how a snapshot differs from the cluster under a prefix, and restore the keys after confirmation.
+
+    If ``selection`` has a time, ``snapshot`` may be empty, and one of the stack's snapshots is then used.
+    """
     stack = find_project_stack(account, name)
     if stack is None:
         raise CommandError(
@@ -62,16 +93,21 @@ def restore_prefix(
         require_operable(stack)
 
     try:
-        run = PrefixRestoreRun(account, stack, console, snapshot, prefix, overwrite=overwrite)
-        plan, obstacle = run.compare_keys()
-        console.print("\n".join(texts.describe_plan(plan, overwrite=overwrite)))
-        if obstacle:
-            raise CommandError(obstacle)
+        run = PrefixRestoreRun(account, stack, console, selection)
+        comparison = run.compare_keys(snapshot)
+        plan = comparison.plan
+        if plan.recorded_time:
+            console.print(point_in_time_texts.describe_state(plan.recorded_time))
+            # Standard output has the names of keys, so a command there would not get the user's --stack.
+            print(point_in_time_texts.describe_repetition(comparison.snapshot, selection), file=sys.stderr)
+        console.print("\n".join(texts.describe_plan(plan, overwrite=selection.overwrite)))
+        if comparison.obstacle:
+            raise CommandError(comparison.obstacle)
         if dry_run:
-            console.print("This was a dry run: nothing has changed.")
+            console.print(f"This was a dry run: {run.describe_absent_changes()}.")
             return
         if not plan.write_count:
-            console.print("There is no key to write: nothing has changed.")
+            console.print(f"There is no key to write: {run.describe_absent_changes()}.")
             return
 
         # The function writes only the planned keys, and each only if no client has changed it since the comparison.
@@ -79,24 +115,25 @@ def restore_prefix(
         Prompt(account, stack, needs_confirmation, action).confirm_fixed_terms()
     except KeyboardInterrupt as interrupt:
         raise CommandError("\ninterrupted: nothing was changed") from interrupt
-    console.print("\n".join(texts.describe_outcome(run.write_keys(plan))))
+    console.print("\n".join(texts.describe_outcome(run.write_keys(comparison))))
 
 
 class PrefixRestoreRun:
     """One run of the command, which invokes the provider function until each action has finished."""
 
-    def __init__(
-        self, account: Account, stack: Stack, console: Console, source: str, prefix: bytes, *, overwrite: bool
-    ) -> None:
+    def __init__(self, account: Account, stack: Stack, console: Console, selection: PrefixSelection) -> None:
         self._account = account
         self._stack = stack
         self._console = console
-        self._prefix = prefix
+        self._selection = selection
+        self._has_taken_snapshot = False
+
         run = uuid4().hex
         self._bucket = stack.get_output("SnapshotsBucket")
         self._run_folder = format_run_folder(stack.cluster_name, run)
+        prefix = encode_key(selection.prefix)
         request = PrefixRestoreRequest(
-            stack.state_prefix, run, "begin", "", encode_key(prefix), source, overwrite
+            stack.state_prefix, run, "begin", "", prefix, "", selection.overwrite, before=selection.before
         )
         self._request = replace(request, proof=self._prove_access(request))
 
@@ -119,44 +156,138 @@ class PrefixRestoreRun:
             ) from error
         return hashlib.sha256(secret).hexdigest()
 
-    def compare_keys(self) -> tuple[PrefixRestorePlan, str]:
-        """Return the complete plan, and the reason why it cannot be applied, or an empty string."""
-        with self._console.status("checking the cluster") as spinner:
+    def describe_absent_changes(self) -> str:
+        """Say what a run that writes no key has left alone."""
+        return (
+            "a snapshot was taken, and no key has changed"
+            if self._has_taken_snapshot
+            else "nothing has changed"
+        )
+
+    # --- The comparison ---
+
+    def compare_keys(self, snapshot: str) -> Comparison:
+        """Compare the cluster with the selected keys. Raise CommandError if no snapshot has the state at their time."""
+        with self._console.status("checking the cluster"):
             response = send_request(self._account, self._stack, self._request)
-            plan = response["Plan"]
+        empty_plan = response["Plan"]
 
-            spinner.update("copying the snapshot")
-            self._copy_snapshot()
+        before = self._selection.before
+        if before is None:
+            return self._compare_with_snapshot(snapshot, empty_plan)
+        if "RecoveredAt" not in response:
+            raise CommandError(OLD_FUNCTIONS_TEXT)
 
-            self._console.print(
-                f"Comparing the keys under {format_key(self._prefix)} in {self._stack.name} with {self._request.source}"
-            )
+        self._console.print(
+            f"Looking for the keys as they were before {point_in_time_texts.format_time(before)}"
+        )
+        if snapshot:
+            return self._compare_with_named_history(snapshot, empty_plan, before, response["RecoveredAt"])
+        return self._compare_with_own_history(empty_plan, before, response["RecoveredAt"])
+
+    def _compare_with_named_history(
+        self, snapshot: str, empty_plan: PrefixRestorePlan, before: int, recovered_at: float
+    ) -> Comparison:
+        """Compare the cluster with a state in the user's snapshot, whichever cluster that is from."""
+        try:
+            return self._compare_with_snapshot(snapshot, empty_plan)
+        except _MissingStateError as error:
+            gaps = {snapshot: error.gap}
+
+        # The stack's snapshots are an alternative only to one of their own.
+        own_snapshots = list_snapshots(self._account, self._stack)
+        if snapshot in own_snapshots:
+            timeline = SnapshotTimeline.from_uris(own_snapshots, before, recovered_at)
+        else:
+            timeline = SnapshotTimeline.from_uris([snapshot], before, recovered_at=0)
+        raise self._build_refusal(timeline, gaps)
+
+    def _compare_with_own_history(
+        self, empty_plan: PrefixRestorePlan, before: int, recovered_at: float
+    ) -> Comparison:
+        """Compare the cluster with a state in one of the stack's snapshots, after taking one if that is necessary."""
+        snapshots = [*list_snapshots(self._account, self._stack)]
+        timeline = SnapshotTimeline.from_uris(snapshots, before, recovered_at)
+        if timeline.needs_new_snapshot:
+            timeline = SnapshotTimeline.from_uris([*snapshots, self._take_snapshot()], before, recovered_at)
+
+        gaps = dict[str, HistoryGap]()
+        for snapshot in timeline.list_candidates():
+            try:
+                comparison = self._compare_with_snapshot(snapshot, empty_plan)
+            except _MissingStateError as error:
+                gaps[snapshot] = error.gap
+                continue
+
+            # A recovery with an old version of etcd leaves the earlier history in place.
+            recorded = comparison.plan.recorded_time
+            if recorded and not timeline.is_separated(recorded.time):
+                return comparison
+            gaps[snapshot] = HistoryGap("recovery")
+
+        raise self._build_refusal(timeline, gaps)
+
+    def _build_refusal(self, timeline: SnapshotTimeline, gaps: Mapping[str, HistoryGap]) -> CommandError:
+        return CommandError("\n".join(point_in_time_texts.describe_refusal(timeline, gaps, self._selection)))
+
+    def _take_snapshot(self) -> str:
+        self._console.print("Taking a new snapshot, because the stack has none since that time")
+        with self._console.status("taking a snapshot"):
+            response = send_request(self._account, self._stack, CreateSnapshot(on_demand=True))
+        if "Snapshot" not in response:
+            raise CommandError(f"cannot take a snapshot: {response['Nothing']}")
+
+        self._has_taken_snapshot = True
+        return response["Snapshot"]
+
+    def _compare_with_snapshot(self, snapshot: str, plan: PrefixRestorePlan) -> Comparison:
+        """Complete an empty plan. Raise _MissingStateError if the snapshot lacks the state at the selected time."""
+        request = replace(self._request, action="compare", source=snapshot)
+        with self._console.status("copying the snapshot") as spinner:
+            self._copy_snapshot(snapshot)
+
+            prefix = format_key(self._selection.prefix)
+            self._console.print(f"Comparing the keys under {prefix} in {self._stack.name} with {snapshot}")
             spinner.update("reading the snapshot, and comparing the keys")
-            while plan.next_key is not None:
+            while True:
+                response = send_request(self._account, self._stack, replace(request, plan=plan))
+                if "Gap" in response:
+                    raise _MissingStateError(response["Gap"])
+
+                plan = response["Plan"]
+                if (
+                    request.before and not plan.recorded_time
+                ):  # An update of the stack has rolled back meanwhile.
+                    raise CommandError(OLD_FUNCTIONS_TEXT)
+                if plan.next_key is None:
+                    return Comparison(snapshot, plan, response["Obstacle"])
                 if compared := sum(tally.count for tally in plan.tallies.values()):
                     self._console.print(f"  {texts.format_key_count(compared)} compared")
-                response = send_request(
-                    self._account, self._stack, replace(self._request, action="compare", plan=plan)
-                )
-                plan = response["Plan"]
 
-        return plan, response["Obstacle"]
-
-    def _copy_snapshot(self) -> None:
+    def _copy_snapshot(self, snapshot: str) -> None:
         """Copy the snapshot into the folder of the run with the user's permissions, which must allow reading it."""
-        bucket, key = parse_s3_uri(self._request.source)
+        bucket, key = parse_s3_uri(snapshot)
         try:
             self._account.client("s3").copy(
                 {"Bucket": bucket, "Key": key}, self._bucket, self._run_folder + SNAPSHOT_FILE
             )
         except ClientError as error:
             raise CommandError(
-                f"cannot copy the snapshot {self._request.source} into the stack's bucket:"
+                f"cannot copy the snapshot {snapshot} into the stack's bucket:"
                 f" {error.response['Error'].get('Message')}. List all snapshots with etcd-resize snapshot --list"
             ) from error
 
-    def write_keys(self, plan: PrefixRestorePlan) -> PrefixRestoreProgress:
+    # --- The writes ---
+
+    def write_keys(self, comparison: Comparison) -> PrefixRestoreProgress:
         """Apply the plan, print the progress, and return the outcome."""
+        advice = RESUME_ADVICE
+        if before := self._selection.before:
+            # An age like "20m" would mean a later state in the next run.
+            command = self._selection.format_command(comparison.snapshot, before)
+            advice = f"Keys that are already restored stay. To restore the others, run:\n{command}"
+
+        plan = comparison.plan
         progress = PrefixRestoreProgress()
         try:
             with self._console.status("restoring"):
@@ -172,10 +303,8 @@ class PrefixRestoreRun:
                     elif progress.finished_batches < len(plan.batches):
                         self._console.print(f"  {progress.restored:,} of {plan.write_count:,} keys restored")
         except KeyboardInterrupt as interrupt:
-            raise CommandError(
-                f"\ninterrupted: the writes stop within seconds. {RESUME_ADVICE}"
-            ) from interrupt
+            raise CommandError(f"\ninterrupted: the writes stop within seconds. {advice}") from interrupt
         except (BotoCoreError, ClientError, CommandError) as error:
-            raise CommandError(f"{error}\n{RESUME_ADVICE}") from error
+            raise CommandError(f"{error}\n{advice}") from error
 
         return progress

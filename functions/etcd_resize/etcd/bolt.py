@@ -112,12 +112,12 @@ class Database:
         value = self.buckets[bucket].value if bucket in self.buckets else b""
         return int(_BUCKET_HEADER.unpack_from(value.ljust(_BUCKET_HEADER.size, b"\0"))[0])
 
-    def iter_entries(self, bucket: bytes) -> Iterator[Entry]:
-        """Yield all entries of a bucket, or nothing if the bucket does not exist."""
+    def iter_entries(self, bucket: bytes, value_prefix: bytes = b"") -> Iterator[Entry]:
+        """Yield the entries of a bucket whose values have this prefix, or nothing if the bucket does not exist."""
         if root := self.get_root_page(bucket):
-            yield from self._iter_tree_entries(root)
+            yield from self._iter_tree_entries(root, value_prefix)
         elif (inline := self.buckets.get(bucket)) and (page := inline.value[_BUCKET_HEADER.size :]):
-            yield from _parse_leaf_entries(page, inline.offset + _BUCKET_HEADER.size)
+            yield from _parse_leaf_entries(page, inline.offset + _BUCKET_HEADER.size, value_prefix)
 
     def read_small_bucket(self, bucket: bytes) -> dict[bytes, bytes]:
         """Return the keys and values of a bucket that clients cannot fill."""
@@ -137,10 +137,10 @@ class Database:
                 return max((entry.key for entry in entries), default=b"")
             page_number = children[-1][1]
 
-    def read_page(self, page_number: int) -> tuple[_Children, Iterator[Entry]]:
+    def read_page(self, page_number: int, value_prefix: bytes = b"") -> tuple[_Children, Iterator[Entry]]:
         """Read a page of the B+ tree, and return its child pages and its entries.
 
-        A branch page has only children, and a leaf page has only entries.
+        A branch page has only children, and a leaf page has only entries. ``value_prefix`` selects among them.
         """
         if not _META_PAGE_COUNT <= page_number < self.page_count:
             raise build_damage_error(f"it has no page {page_number}")
@@ -156,7 +156,7 @@ class Database:
             page = self._read_overflow(page, offset, (overflow + 1) * self.page_size)
         if flags == _BRANCH_FLAG:
             return _parse_branch_children(page), iter(())
-        return [], _parse_leaf_entries(page, offset)
+        return [], _parse_leaf_entries(page, offset, value_prefix)
 
     def _read_overflow(self, page: bytes, offset: int, max_length: int) -> bytes:
         """Extend an oversized page up to the end of its last element.
@@ -182,14 +182,14 @@ class Database:
             lengths = _LEAF_ELEMENT.unpack_from(page, last_element)[1:]
         return extend(page, last_element + sum(lengths))
 
-    def _iter_tree_entries(self, root: int) -> Iterator[Entry]:
+    def _iter_tree_entries(self, root: int, value_prefix: bytes = b"") -> Iterator[Entry]:
         """Yield the entries of all leaf pages under the page ``root``, in the order of their keys."""
         pending = [root]
         visited = set[int]()
         while pending:
             page_number = pending.pop()
             _record_visit(page_number, visited)
-            children, entries = self.read_page(page_number)
+            children, entries = self.read_page(page_number, value_prefix)
             pending += [child for _, child in reversed(children)]
             yield from entries
 
@@ -381,8 +381,11 @@ def _parse_branch_children(page: bytes) -> _Children:
     return children
 
 
-def _parse_leaf_entries(page: bytes, page_offset: int) -> Iterator[Entry]:
-    """Yield the entries of a leaf page. ``page_offset`` is the position of the page in the file."""
+def _parse_leaf_entries(page: bytes, page_offset: int, value_prefix: bytes) -> Iterator[Entry]:
+    """Yield a leaf page's entries whose values have this prefix. ``page_offset`` is the page's position in the file."""
+    if value_prefix not in page:  # This is much faster than parsing the page.
+        return
+
     element_offsets = _get_element_offsets(page)
     end = element_offsets.stop
     for element_offset in element_offsets:
@@ -393,7 +396,8 @@ def _parse_leaf_entries(page: bytes, page_offset: int) -> Iterator[Entry]:
             raise build_damage_error("an element overlaps another, or lies outside its page")
 
         end = value_offset + value_length
-        yield Entry(page[key_offset:value_offset], page[value_offset:end], page_offset + value_offset)
+        if not value_prefix or page.startswith(value_prefix, value_offset, end):
+            yield Entry(page[key_offset:value_offset], page[value_offset:end], page_offset + value_offset)
 
 
 def _compute_checksum(meta: bytes) -> bytes:

@@ -282,12 +282,21 @@ def iter_key_changes(read: ReadAt) -> Iterator[tuple[bytes, bytes | None, int]]:
         yield fields.get(_KEY_TAG, b""), value, fields.get(_LEASE_TAG, 0)
 
 
-def iter_record_locations(read: ReadAt) -> Iterator[tuple[bytes, int, int]]:
-    """Yield the key of every revision, oldest first, with the offset and the length of its record in the file.
+def iter_key_history(read: ReadAt, key: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield each revision of one key with its value, oldest first. The value is empty for a deletion."""
+    key_field = _encode_bytes_field(_KEY_TAG, key)
+    for entry in Database(read).iter_entries(b"key", value_prefix=key_field):
+        yield _parse_revision(entry.key), parse_value_and_lease(entry.value)[0]
 
-    The length is 0 for a deletion. ``parse_value_and_lease`` parses a record.
+
+def iter_record_locations(read: ReadAt, revision: int | None = None) -> Iterator[tuple[bytes, int, int]]:
+    """Yield the key of every change, oldest first, with the offset and the length of its record in the file.
+
+    ``revision`` is the last one to include. The length is 0 for a deletion. ``parse_value_and_lease`` parses a record.
     """
     for entry in Database(read).iter_entries(b"key"):
+        if revision is not None and _parse_revision(entry.key) > revision:
+            return
         is_deletion = len(entry.key) > _REVISION_STRUCT.size
         yield _parse_key(entry.value), entry.offset, 0 if is_deletion else len(entry.value)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import math
 import os
 import time
 import traceback
@@ -41,6 +42,7 @@ from etcd_resize.model.formats.operation import Route, index_routes
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import (
+    HEALTH_KEY,
     ClusterView,
     Credentials,
     Identity,
@@ -58,6 +60,7 @@ from etcd_resize.planning import v2_api
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.links import SILENCE_SECONDS, mark_silent_peers
 from etcd_resize.planning.health.load import STARVED_DELAY_SECONDS
+from etcd_resize.planning.recovery.point_in_time import WRITE_DEADLINE_SECONDS
 from etcd_resize.planning.rules import can_drain_member
 from etcd_resize.planning.safety import (
     judge_promotion,
@@ -111,12 +114,13 @@ def _run_optional_probe(probe: Callable[..., _T], *arguments: object) -> _T | No
 
 
 def read_cluster_status_and_test_voters(
-    etcd: EtcdClient, clock: Clock, cluster_id: int, key: str, value: str
+    etcd: EtcdClient, clock: Clock, cluster_id: int, key: str, value: str, not_after: float = math.inf
 ) -> operations.ExaminationWithStatuses:
     """Read the status of the etcd cluster, and test each serving voter by writing ``key`` through it.
 
     The result also has the members' metrics, and says whether etcd lets the Lambda functions administer the cluster.
-    Nothing is written if ``key`` is empty. No voter is tested if the cluster has an ID other than ``cluster_id``.
+    Nothing is written if ``key`` is empty, or after the time ``not_after``. No voter is tested if the cluster has an ID
+    other than ``cluster_id``.
     """
     view = etcd.observe_cluster(cluster_id)
     if _get_slowest_read_seconds(view) > SLOW_READ_THRESHOLD_SECONDS:
@@ -140,7 +144,10 @@ def read_cluster_status_and_test_voters(
         )
 
         voter_tests = tuple(
-            _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters
+            _probe_voter_write_certificate_and_v2_api(
+                etcd, member, key if clock.time() <= not_after else "", value
+            )
+            for member in serving_voters
         )
         permission_problem = _find_etcd_permission_problem(etcd) if view.has_quorum else ""
         store = key_values.EtcdKeyStore(etcd)
@@ -406,8 +413,12 @@ class _Invocation:
         statuses_future = pool.submit(read_and_time_statuses)
         # If the examination fails, its error must not wait for instances that hang.
         pool.shutdown(wait=False)
+
+        # This function outlives the health function's timeout, and `restore --before` relies on the written time.
+        is_time = request.key == HEALTH_KEY and request.value.isdecimal()
+        not_after = int(request.value) + WRITE_DEADLINE_SECONDS if is_time else math.inf
         examination = read_cluster_status_and_test_voters(
-            self.etcd, self.clock, request.cluster_id, request.key, request.value
+            self.etcd, self.clock, request.cluster_id, request.key, request.value, not_after
         )
         statuses, seconds = statuses_future.result()
         is_slow = (

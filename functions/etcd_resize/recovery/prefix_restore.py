@@ -47,6 +47,7 @@ from etcd_resize.model.records import State
 from etcd_resize.model.recovery.prefix_restore import (
     SNAPSHOT_FILE,
     Batch,
+    HistoryGap,
     KeyCategory,
     KeyTally,
     PrefixRestorePlan,
@@ -157,7 +158,8 @@ class PrefixRestore:
         page = self._call_with_retries(
             lambda: self._gateway.read_key_page(self._prefix, self._prefix + b"\0")
         )
-        return {"Plan": PrefixRestorePlan(view.cluster_id, page.revision, encode_key(self._prefix))}
+        plan = PrefixRestorePlan(view.cluster_id, page.revision, encode_key(self._prefix))
+        return {"Plan": plan, "RecoveredAt": self._state.recovery.started_at}
 
     # --- The comparison ---
 
@@ -167,8 +169,13 @@ class PrefixRestore:
         With a complete plan, the key "Obstacle" of the reply says why it cannot be applied, if there is a reason.
         """
         chunks = self._folder.stream_object(self._run_folder + SNAPSHOT_FILE)
-        with download_and_index_snapshot(chunks, self._prefix, self._request.source) as index:
-            decisions.check_snapshot_has_keys(index.keys, self._prefix, self._request.source)
+        source = self._request.source
+        with download_and_index_snapshot(chunks, self._prefix, source, self._request.before) as index:
+            if isinstance(index, HistoryGap):
+                return {"Gap": index}
+
+            decisions.check_snapshot_has_keys(index.keys, self._prefix, source, index.recorded_time)
+            plan = replace(plan, recorded_time=index.recorded_time)
             while plan.next_key is not None:
                 plan = self._compare_next_keys(plan, index, decode_key(plan.next_key))
                 if self._clock.monotonic() >= self._deadline - COMPARE_RESERVE_SECONDS:

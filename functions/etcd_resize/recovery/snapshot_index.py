@@ -11,6 +11,9 @@ from contextlib import contextmanager
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.bolt import ReadAt
+from etcd_resize.model.membership import HEALTH_KEY
+from etcd_resize.model.recovery.prefix_restore import HistoryGap, RecordedTime
+from etcd_resize.planning.recovery.point_in_time import choose_recorded_time
 from etcd_resize.planning.recovery.prefix_restore import find_patroni_prefixes, list_boundary_patroni_markers
 
 MAX_INDEX_BYTES = 220 * 1024**2
@@ -19,24 +22,27 @@ _INDEX_ENTRY_BYTES = 180
 """The memory that Python needs for one entry of the index, in addition to the bytes of the key."""
 _LENGTH_LIMIT = 2**32
 """The factor with which the offset and the length of a record are packed into one integer, which saves memory."""
+_MAX_TIME_DIGITS = 10
 
 
 class SnapshotIndex:
-    """The keys that exist under a prefix at the last revision of a snapshot."""
+    """The keys that exist under a prefix at one revision of a snapshot."""
 
     keys: list[bytes]
     """The keys in ascending order."""
     patroni_prefixes: set[bytes]
     """The prefixes of the snapshot's Patroni clusters that lie under the indexed prefix, or that contain it."""
 
-    def __init__(self, read: ReadAt, prefix: bytes) -> None:
-        """Read all revisions of a snapshot. Raise Refused if the index would not fit into memory."""
+    def __init__(self, read: ReadAt, prefix: bytes, recorded_time: RecordedTime | None = None) -> None:
+        """Read the revisions up to ``recorded_time``, or all. Raise Refused if the index would not fit into memory."""
+        self.recorded_time = recorded_time
         self._read = read
         self._locations = dict[bytes, int]()
 
         index_bytes = 0
         outer_markers = set(list_boundary_patroni_markers([prefix]))
-        for key, offset, length in snapshot_file.iter_record_locations(read):
+        revision = recorded_time.revision if recorded_time else None
+        for key, offset, length in snapshot_file.iter_record_locations(read, revision):
             if not (key.startswith(prefix) or key in outer_markers):
                 continue
             if self._locations.pop(key, None) is not None:
@@ -73,12 +79,28 @@ class SnapshotIndex:
         return snapshot_file.parse_value_and_lease(self._read(*divmod(self._locations[key], _LENGTH_LIMIT)))
 
 
+def _index_keys(read: ReadAt, prefix: bytes, before: int | None) -> SnapshotIndex | HistoryGap:
+    """Index the keys at the end of a snapshot, or as they were just before a time."""
+    if before is None:
+        return SnapshotIndex(read, prefix)
+
+    writes = (
+        RecordedTime(int(value), revision)
+        for revision, value in snapshot_file.iter_key_history(read, HEALTH_KEY.encode())
+        if value.isdigit() and len(value) <= _MAX_TIME_DIGITS
+    )
+    compacted_revision, _ = snapshot_file.read_revision_range(read)
+    choice = choose_recorded_time(writes, compacted_revision, before)
+    return choice if isinstance(choice, HistoryGap) else SnapshotIndex(read, prefix, choice)
+
+
 @contextmanager
 def download_and_index_snapshot(
-    chunks: Iterable[bytes], prefix: bytes, source: str
-) -> Iterator[SnapshotIndex]:
+    chunks: Iterable[bytes], prefix: bytes, source: str, before: int | None = None
+) -> Iterator[SnapshotIndex | HistoryGap]:
     """Save a snapshot in a temporary file, verify it, and yield the index of its keys under ``prefix``.
 
+    With ``before``, yield the keys as they were just before that time, or the reason why the snapshot lacks them.
     Raises Refused if the snapshot is unusable. ``source`` is its name in that error.
     """
     with tempfile.TemporaryFile() as file:
@@ -90,7 +112,7 @@ def download_and_index_snapshot(
             file.writelines(snapshot_file.verify_stream(chunks))
             file.flush()
             snapshot_file.read_snapshot_metadata(read, file.tell())
-            index = SnapshotIndex(read, prefix)
+            index = _index_keys(read, prefix, before)
         except Retryable as error:
             file.flush()
             if refusal := snapshot_file.recognize_other_backup_format(read, file.tell()):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
@@ -17,81 +16,19 @@ import pytest
 
 from etcd_resize.errors import Unanswered
 from etcd_resize.etcd import key_values
-from etcd_resize.etcd.client import create_client
-from etcd_resize.model.membership import HEALTH_KEY, Identity
-from etcd_resize.model.records import StoredSettings
-from etcd_resize.model.specs import MemberSpec
+from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.recovery import prefix_restore, snapshot_index
 from playground.host import tools
 from playground.machines import images
 from tests.support.fakes.builders import events
 from tests.support.fakes.services.aws import FakeSecrets
-from tests.support.processes.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment, require_etcd
-from tests.support.processes.prefix_restore import RefusalError, RestoreRun
+from tests.support.processes.etcd import UnmanagedCluster, require_etcd
+from tests.support.processes.prefix_restore import PREFIX, RefusalError, RestoreRun, SingleMember
 from tests.support.processes.process_stack import create_services_for_cluster
 
 pytestmark = pytest.mark.integration
 
-PREFIX = b"/config/orders/"
 MIB = 1024**2
-
-
-class SingleMember(UnmanagedCluster):
-    """A cluster of one member with additional etcd options, a client, and the services of a stack that owns it."""
-
-    def __init__(self, etcd: Path, folder: Path, address: str, options: Mapping[str, str]) -> None:
-        identity = Identity("etcd", "etcd-1", address)
-        environment = build_etcd_environment(MemberSpec(identity, address), {"etcd-1": identity.peer_url})
-        self.members = [EtcdProcess(etcd, folder, {**environment, **options})]
-        self.endpoints, self.folder, self._etcdctl = (identity.client_url,), folder, etcd.with_name("etcdctl")
-        self.client = create_client(identity.client_url, None, [("grpc.max_receive_message_length", -1)], 60)
-
-    def create_stack(self) -> None:
-        self.services = create_services_for_cluster(self)
-        self.bucket: Any = self.services.state_store
-
-    def stop(self) -> None:
-        self.client.close()
-        super().stop()
-
-    def store_settings(self, **settings: str) -> None:
-        """Store these settings for the stack and its member, as a deployment would."""
-        properties = tuple({**events.SETTINGS, **settings}.items())
-        self.bucket.kept_settings[events.STATE_PREFIX] = StoredSettings(events.STACK_ID, properties)
-        state, version = self.bucket.read_state(events.STATE_PREFIX)
-        members = tuple(replace(member, settings=tuple(settings.items())) for member in state.members)
-        self.bucket.write_state(events.STATE_PREFIX, replace(state, members=members), version)
-
-    def run_etcdctl(self, *arguments: str) -> str:
-        command = [self._etcdctl, f"--endpoints={self.endpoints[0]}", "--command-timeout=60s", *arguments]
-        return subprocess.run(command, check=True, capture_output=True, text=True).stdout
-
-    def put(self, values: Mapping[bytes, bytes]) -> None:
-        puts = [self.client.transactions.put(key, value) for key, value in values.items()]
-        step = 100 if max(map(len, values.values())) < 10_000 else 1
-        for start in range(0, len(puts), step):
-            self.client.transaction([], puts[start : start + step], [])
-
-    def save_snapshot(self) -> Path:
-        path = self.folder / "monday.db"
-        self.run_etcdctl("snapshot", "save", str(path))
-        return path
-
-    def save_snapshot_and_delete(self, values: Mapping[bytes, bytes]) -> Path:
-        """Return a snapshot with these keys, after which all keys under ``PREFIX`` were deleted."""
-        self.put(values)
-        snapshot = self.save_snapshot()
-        self.client.delete_prefix(PREFIX)
-        return snapshot
-
-    def read_values(self) -> dict[bytes, bytes]:
-        return {pair.key: pair.value for pair in self.client.get_all_response().kvs}
-
-    def read_revisions(self) -> dict[bytes, int]:
-        return {pair.key: pair.mod_revision for pair in self.client.get_all_response().kvs}
-
-    def start_restore(self, snapshot: Path, prefix: bytes = PREFIX, *, overwrite: bool = False) -> RestoreRun:
-        return RestoreRun(self.services, self.folder / "bucket", snapshot, prefix, overwrite=overwrite)
 
 
 StartMember = Callable[..., SingleMember]

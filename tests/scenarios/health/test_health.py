@@ -265,6 +265,17 @@ def test_write_probe_overwrites_single_key(world: MonitoredStack) -> None:
     assert world.etcd.written == {HEALTH_KEY: "2060"}
 
 
+@pytest.mark.parametrize(("delay", "expected"), [(45, {HEALTH_KEY: "2000"}), (46, {})])
+def test_proxy_function_does_not_write_a_time_that_is_too_old(
+    world: MonitoredStack, delay: int, expected: dict[str, str]
+) -> None:
+    stack = world.stack()
+    state = stack.reload()
+    world.clock.now = 2000 + delay
+    stack.connect(state).examine(state.cluster_id, HEALTH_KEY, "2000")
+    assert world.etcd.written == expected
+
+
 def test_an_alarm_of_etcd_degrades_the_cluster(world: MonitoredStack) -> None:
     world.etcd.alarms = ("NOSPACE on etcd-2",)
     report = world.build_health_report()

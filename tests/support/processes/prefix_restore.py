@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+import subprocess
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -11,8 +12,11 @@ from uuid import uuid4
 
 from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
 from etcd_resize.engine.services import Services
+from etcd_resize.etcd.client import create_client
 from etcd_resize.model.formats.serialization import from_dict, to_dict
+from etcd_resize.model.membership import Identity
 from etcd_resize.model.probes.key_values import encode_key
+from etcd_resize.model.records import StoredSettings
 from etcd_resize.model.recovery.prefix_restore import (
     SNAPSHOT_FILE,
     PrefixRestorePlan,
@@ -21,10 +25,15 @@ from etcd_resize.model.recovery.prefix_restore import (
     format_proof_key,
     format_run_folder,
 )
+from etcd_resize.model.specs import MemberSpec
 from etcd_resize.recovery.prefix_restore import handle_prefix_restore_request
+from tests.support.fakes.builders import events
 from tests.support.fakes.builders.events import STATE_PREFIX
+from tests.support.processes.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment
+from tests.support.processes.process_stack import create_services_for_cluster
 
 LAMBDA_BUDGET_SECONDS = 885.0
+PREFIX = b"/config/orders/"
 
 
 class RefusalError(Exception):
@@ -61,7 +70,14 @@ class RestoreRun:
     plan: PrefixRestorePlan
 
     def __init__(
-        self, services: Services, bucket: Path, snapshot: Path, prefix: bytes, *, overwrite: bool = False
+        self,
+        services: Services,
+        bucket: Path,
+        snapshot: Path,
+        prefix: bytes,
+        *,
+        overwrite: bool = False,
+        before: int | None = None,
     ) -> None:
         self.services, self.folder = services, LocalRestoreFolder(bucket)
         run = uuid4().hex
@@ -69,7 +85,14 @@ class RestoreRun:
         self.run_folder.mkdir(parents=True)
         (self.run_folder / SNAPSHOT_FILE).symlink_to(snapshot)
         request = PrefixRestoreRequest(
-            STATE_PREFIX, run, "create-secret", "", encode_key(prefix), snapshot.name, overwrite
+            STATE_PREFIX,
+            run,
+            "create-secret",
+            "",
+            encode_key(prefix),
+            snapshot.name,
+            overwrite,
+            before=before,
         )
         handle_prefix_restore_request(services, self.folder, to_dict(request), LAMBDA_BUDGET_SECONDS)
         secret = self.folder.read_object(format_proof_key("etcd")) or b""
@@ -109,3 +132,66 @@ class RestoreRun:
         while self.progress.finished_batches < len(self.plan.batches):
             self.write_once()
         return self.progress
+
+
+class SingleMember(UnmanagedCluster):
+    """A cluster of one member with additional etcd options, a client, and the services of a stack that owns it."""
+
+    def __init__(self, etcd: Path, folder: Path, address: str, options: Mapping[str, str]) -> None:
+        identity = Identity("etcd", "etcd-1", address)
+        environment = build_etcd_environment(MemberSpec(identity, address), {"etcd-1": identity.peer_url})
+        self.members = [EtcdProcess(etcd, folder, {**environment, **options})]
+        self.endpoints, self.folder, self._etcdctl = (identity.client_url,), folder, etcd.with_name("etcdctl")
+        self.client = create_client(identity.client_url, None, [("grpc.max_receive_message_length", -1)], 60)
+
+    def create_stack(self) -> None:
+        self.services = create_services_for_cluster(self)
+        self.bucket: Any = self.services.state_store
+
+    def stop(self) -> None:
+        self.client.close()
+        super().stop()
+
+    def store_settings(self, **settings: str) -> None:
+        """Store these settings for the stack and its member, as a deployment would."""
+        properties = tuple({**events.SETTINGS, **settings}.items())
+        self.bucket.kept_settings[STATE_PREFIX] = StoredSettings(events.STACK_ID, properties)
+        state, version = self.bucket.read_state(STATE_PREFIX)
+        members = tuple(replace(member, settings=tuple(settings.items())) for member in state.members)
+        self.bucket.write_state(STATE_PREFIX, replace(state, members=members), version)
+
+    def run_etcdctl(self, *arguments: str) -> str:
+        command = [
+            str(self._etcdctl),
+            f"--endpoints={self.endpoints[0]}",
+            "--command-timeout=60s",
+            *arguments,
+        ]
+        return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+    def put(self, values: Mapping[bytes, bytes]) -> None:
+        puts = [self.client.transactions.put(key, value) for key, value in values.items()]
+        step = 100 if max(map(len, values.values())) < 10_000 else 1
+        for start in range(0, len(puts), step):
+            self.client.transaction([], puts[start : start + step], [])
+
+    def save_snapshot(self) -> Path:
+        path = self.folder / "monday.db"
+        self.run_etcdctl("snapshot", "save", str(path))
+        return path
+
+    def save_snapshot_and_delete(self, values: Mapping[bytes, bytes]) -> Path:
+        """Return a snapshot with these keys, after which all keys under ``PREFIX`` were deleted."""
+        self.put(values)
+        snapshot = self.save_snapshot()
+        self.client.delete_prefix(PREFIX)
+        return snapshot
+
+    def read_values(self) -> dict[bytes, bytes]:
+        return {pair.key: pair.value for pair in self.client.get_all_response().kvs}
+
+    def read_revisions(self) -> dict[bytes, int]:
+        return {pair.key: pair.mod_revision for pair in self.client.get_all_response().kvs}
+
+    def start_restore(self, snapshot: Path, prefix: bytes = PREFIX, *, overwrite: bool = False) -> RestoreRun:
+        return RestoreRun(self.services, self.folder / "bucket", snapshot, prefix, overwrite=overwrite)

@@ -22,6 +22,7 @@ KeyCategory: TypeAlias = Literal[
     "missing", "different", "equal", "cluster-only", "leased", "patroni", "reserved", "too-large", "changed"
 ]
 """The results of comparing a key. ``changed`` is a key that a client has written since the comparison began."""
+GapCause: TypeAlias = Literal["no-time", "compaction", "recovery"]
 
 
 def format_proof_key(cluster: str) -> str:
@@ -53,6 +54,23 @@ class Batch:
 
 
 @dataclass(frozen=True)
+class RecordedTime:
+    """A time that the health check has written into etcd, in seconds since the epoch, and that write's revision."""
+
+    time: int
+    revision: int
+
+
+@dataclass(frozen=True)
+class HistoryGap:
+    """The reason why a snapshot lacks the state of the keys just before a given time."""
+
+    cause: GapCause
+    earlier_time: int = 0
+    """The time to give instead for the nearest earlier state that the snapshot has, or 0 if it has none."""
+
+
+@dataclass(frozen=True)
 class PrefixRestorePlan:
     """The comparison of a snapshot with the cluster, and the writes that result from it."""
 
@@ -64,6 +82,8 @@ class PrefixRestorePlan:
     tallies: Mapping[str, KeyTally] = field(default_factory=dict)
     """The keys of each ``KeyCategory``."""
     batches: tuple[Batch, ...] = ()
+    recorded_time: RecordedTime | None = None
+    """The point in the snapshot's history that was compared, or None for its end. Release 0.17 drops this field."""
 
     def get_tally(self, category: KeyCategory) -> KeyTally:
         """Return the keys of one category."""
@@ -97,6 +117,10 @@ class PrefixRestoreReply(TypedDict, total=False):
     Obstacle: str
     """The reason why a complete plan cannot be applied, or empty if it can."""
     Progress: PrefixRestoreProgress
+    RecoveredAt: float
+    """After "begin", the start of the last recovery, or 0. Functions that would ignore ``before`` leave it out."""
+    Gap: HistoryGap
+    """After "compare", the reason why the snapshot cannot be compared as ``before`` demands."""
 
 
 class PrefixRestoreRequest(FunctionOperation[PrefixRestoreReply]):
@@ -123,3 +147,5 @@ class PrefixRestoreRequest(FunctionOperation[PrefixRestoreReply]):
     plan: PrefixRestorePlan | None = None
     """The plan from the last response. The actions "create-secret" and "begin" have none."""
     progress: PrefixRestoreProgress = PrefixRestoreProgress()
+    before: int | None = None
+    """The time before which the keys are read, in seconds since the epoch, or None for the end of the snapshot."""

@@ -14,7 +14,7 @@ from etcd_resize.model.membership import (
     ClusterView,
 )
 from etcd_resize.model.probes.key_values import GuardedWrite, LiveKey
-from etcd_resize.model.recovery.prefix_restore import Batch, KeyCategory, KeyTally
+from etcd_resize.model.recovery.prefix_restore import Batch, KeyCategory, KeyTally, RecordedTime
 from etcd_resize.planning.access.users import RESERVED_PREFIX
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.leases import MAX_NAME_BYTES, format_printable
@@ -49,8 +49,16 @@ def check_prefix(prefix: bytes) -> None:
         raise _build_reserved_keys_error()
 
 
-def check_snapshot_has_keys(keys: Collection[bytes], prefix: bytes, source: str) -> None:
+def check_snapshot_has_keys(
+    keys: Collection[bytes], prefix: bytes, source: str, recorded_time: RecordedTime | None = None
+) -> None:
     """Raise Refused unless ``keys``, which the snapshot ``source`` has under the prefix, include a key of a client."""
+    if not keys and recorded_time:
+        raise Refused(
+            f"there were no keys under {format_name(format_key(prefix))} just before that time, at revision"
+            f" {recorded_time.revision} of {source}",
+            "check the prefix, or choose a time before the keys were deleted",
+        )
     if not keys:
         raise Refused(
             f"{source} has no keys under {format_name(format_key(prefix))}",

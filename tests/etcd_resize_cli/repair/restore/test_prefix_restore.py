@@ -19,7 +19,7 @@ from etcd_resize.model.recovery.prefix_restore import (
     PrefixRestorePlan,
     PrefixRestoreProgress,
 )
-from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.__main__ import _parse_arguments, main
 from etcd_resize_cli.repair.restore import prefix_restore
 from etcd_resize_cli.subcommands import restore as restore_command
 from tests.support.account.fake_account import FakeAccount
@@ -78,6 +78,10 @@ def function(account: FakeAccount, monkeypatch: pytest.MonkeyPatch) -> ScriptedF
         (["--prefix", ""], "the prefix is empty"),
         (["--prefix="], "the prefix is empty"),
         (["--overwrite"], "--overwrite needs --prefix"),
+        (["--before", "20m"], "--before needs --prefix"),
+        (["--before", ""], "--before needs --prefix"),
+        (["--prefix", "/a/", "--before", ""], "cannot read the time"),
+        (["--prefix", "/a/", "--before", "2m", "--before", "3m"], "--before can be given only once"),
         (["--prefix", "/a/", "--prefix", "/b/"], "--prefix can be given only once"),
         (["--prefix", "/etcd-resize/health"], "belong to the stack"),
         (["--prefix", "/a/", "--leases", "auto"], "leave out --leases"),
@@ -108,6 +112,50 @@ def test_earlier_release_is_told_to_deploy_first(
     function.responses = [InvalidRequest("not an event of CloudFormation")]
     assert main([*RESTORE, "--prefix", "/a/", "--yes"]) == 1
     assert "this stack runs an earlier release" in capsys.readouterr().err
+
+
+def test_functions_that_would_ignore_the_time_neither_compare_nor_take_a_snapshot(
+    account: FakeAccount, function: ScriptedFunction
+) -> None:
+    function.responses = [BEGUN]
+    terminal = account.run("etcd-resize restore --prefix /a/ --before 20m --yes")
+    assert (terminal.exit_status, "do not know --before" in terminal.stderr) == (1, True)
+    assert function.requests[-1]["action"] == "begin"
+    assert not account.list_requests("copy_object")
+
+
+def test_no_key_is_written_if_the_functions_are_rolled_back_before_the_comparison(
+    function: ScriptedFunction, capsys: pytest.CaptureFixture[str]
+) -> None:
+    function.responses = [{}, {**BEGUN, "RecoveredAt": 0}, COMPARED]
+    assert main([*RESTORE, "--prefix", "/a/", "--before", "20m", "--yes"]) == 1
+    assert "do not know --before" in capsys.readouterr().err
+    assert function.requests[-1]["action"] == "compare"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("--before 20m", "--before needs --prefix"),
+        ("--prefix /a/ --before 2027-01-04 14:05", "as one argument"),
+        ("--prefix /a/ --before 20 minutes ago", "as one argument"),
+        ("'' --prefix /a/ --before 20m", "is not a location in S3"),
+    ],
+)
+def test_invalid_arguments_without_a_snapshot_get_one_message(
+    account: FakeAccount, function: ScriptedFunction, arguments: str, message: str
+) -> None:
+    terminal = account.run(f"etcd-resize restore {arguments}")
+    (line,) = terminal.stderr.splitlines()
+    assert (terminal.exit_status, message in line, function.requests) == (1, True, [])
+
+
+@pytest.mark.parametrize(
+    "arguments", ["--yes s3://b/k --a etcd-1 A=1 --o", "--stack s --a etcd-1 s3://b/k A=1 --o --y"]
+)
+def test_snapshot_can_follow_options_and_their_abbreviations(arguments: str) -> None:
+    parsed = _parse_arguments(["restore", *arguments.split()])
+    assert (parsed.snapshot, parsed.words, parsed.abandon) == ("s3://b/k", ["A=1"], ["etcd-1"])
 
 
 def test_dry_run_continues_an_unfinished_comparison_and_writes_nothing(
