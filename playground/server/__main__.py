@@ -36,7 +36,7 @@ from playground.machines.machines import BootableMachine, LaunchSpec, MachineMan
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
 from playground.machines.supervisor import ContainerMachine
-from playground.server import internals, omissions, secrets_manager, speedups, ssm
+from playground.server import internals, omissions, secrets_manager, sns, speedups, ssm
 from playground.server.account_limits_api import AccountLimitsMiddleware
 from playground.server.aws_lambda import quotas, workers
 from playground.server.aws_lambda.faults import LambdaFaultMiddleware
@@ -100,6 +100,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     encryption.install_encryption()
     secrets_manager.patch_create_secret_and_put_secret_value()
     alarms.install_alarm_evaluation(control_dir)
+    sns.install_email_subscriptions(journal)
     denials.install_injected_denials(control_dir)
     tags.patch_responses_to_escape_tags()
     omissions.patch_responses_to_omit_empty_fields(control_dir)

@@ -24,6 +24,7 @@ from ministack.services import (
     route53,
     s3,
     secretsmanager,
+    sns,
     ssm,
 )
 from ministack.services.cloudformation import _exports as exports
@@ -125,6 +126,7 @@ __all__ = [
     "s3",
     "secretsmanager",
     "snapshot_resource",
+    "sns",
     "ssm",
     "stack_events",
     "stack_operations",

@@ -39,6 +39,7 @@ def install_alarm_evaluation(control_dir: Path) -> None:
                 cloudwatch._record_history(
                     alarm["AlarmName"], previous_state, alarm["StateValue"], "its metric"
                 )
+                cloudwatch._dispatch_alarm_actions(alarm, previous_state, alarm["StateValue"], "its metric")
 
     def evaluate_and_describe(*arguments: Any, **keywords: Any) -> Any:
         cloudwatch._evaluate_all_alarms()
