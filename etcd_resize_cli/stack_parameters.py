@@ -51,6 +51,7 @@ class StackParameters(Mapping[str, str]):
     missing value, the attribute raises ``MissingParameterError``.
     """
 
+    alarm_email = _TextParameter("AlarmEmail")
     alarm_topic_arn = _TextParameter("AlarmTopicArn")
     auto_compaction_mode = _TextParameter("AutoCompactionMode")
     auto_compaction_retention = _TextParameter("AutoCompactionRetention")
@@ -189,6 +190,16 @@ class StackParameters(Mapping[str, str]):
     def proxy_memory_mb(self) -> int:
         """Return the memory of the proxy function, which was fixed up to release 0.11."""
         return int(self.get("ProxyMemory", 512))
+
+    @property
+    def sends_alarms(self) -> bool:
+        """Return whether the alarms have an email address or a topic to notify."""
+        return bool(self.alarm_email or self.alarm_topic_arn)
+
+    @property
+    def restarts_members(self) -> bool:
+        """Return whether the stack restarts dead members automatically."""
+        return self.get("RestartMembers") == "on" or self.heals_members
 
     @property
     def heals_members(self) -> bool:

@@ -1,4 +1,4 @@
-"""Define what the command knows about the SNS topic of a stack's alarms. This module does no I/O."""
+"""Define what the command knows about an SNS topic of a stack's alarms. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class AlarmTopic:
-    """What SNS reports about the topic that the alarms notify. None means unknown."""
+    """What SNS reports about a topic that the alarms notify. None means unknown."""
 
     exists: bool | None = None
     kms_key: str = ""

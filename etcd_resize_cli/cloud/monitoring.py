@@ -1,4 +1,4 @@
-"""Query the state of a stack's CloudWatch alarms, their SNS topic, and its EventBridge schedules."""
+"""Query the state of a stack's CloudWatch alarms, their SNS topics, and its EventBridge schedules."""
 
 from __future__ import annotations
 
@@ -11,12 +11,11 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 
 
-def describe_alarm_topic(account: Account, stack: Stack) -> AlarmTopic:
-    """Describe the topic in the stack's parameter ``AlarmTopicArn``, if there is one.
+def describe_alarm_topic(account: Account, arn: str) -> AlarmTopic:
+    """Describe a topic that the alarms notify. If ``arn`` is empty, nothing is known.
 
     A denial causes no warning, because it is normal for another account's topic, and under an older policy.
     """
-    arn = stack.parameters.alarm_topic_arn
     if match := re.match(r"arn:[^:]+:sns:(?P<region>[^:]+):", arn):
         with denials.skip_on_error("check the alarms' topic", warn_if_denied=False):
             client = account.client("sns", match["region"])

@@ -26,7 +26,6 @@ from etcd_resize.planning.health.assessment import (
 from etcd_resize.planning.health.slowness import assess_slowness
 from etcd_resize.planning.network.dns import RecordChanges
 from etcd_resize_cli.cloud import monitoring, resource_inventory
-from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions import job_logs
@@ -128,8 +127,8 @@ def observe_cluster(
     calls, which AWS throttles. ``get_failures`` returns the failures of the stack's last operation.
 
     With ``for_scripts``, a write through each member is timed. With ``is_informational``, no change depends on the
-    result, so the instances or the health report are left out if AWS fails to return them. Only then is the alarms'
-    topic checked, so that SNS never delays a repair.
+    result, so the instances or the health report are left out if AWS fails to return them. Only then are the alarms'
+    topics checked, so that SNS never delays a repair.
     """
     health = HealthReport()
 
@@ -151,8 +150,9 @@ def observe_cluster(
             )
         )
         alarms_future = pool.submit(monitoring.list_firing_alarms, account, stack)
-        topic_future = (
-            pool.submit(monitoring.describe_alarm_topic, account, stack) if is_informational else None
+        topic_future, email_topic_future = (
+            pool.submit(monitoring.describe_alarm_topic, account, arn if is_informational else "")
+            for arn in (stack.parameters.alarm_topic_arn, stack.outputs.get("AlarmEmailTopicArn", ""))
         )
         schedules_future = pool.submit(monitoring.list_disabled_schedules, account, stack)
         role_future = pool.submit(outdated_role.find_outdated_role_problem, account, stack)
@@ -190,7 +190,8 @@ def observe_cluster(
         missing_rules=inventory.rule_audit.missing,
         group_without_clients=inventory.rule_audit.group_without_clients,
         outdated_role=role_future.result(),
-        alarm_topic=topic_future.result() if topic_future else AlarmTopic(),
+        alarm_topic=topic_future.result(),
+        email_topic=email_topic_future.result(),
         recently_serving={member.id for report in reports for member in report.members if member.healthy},
         recorded_version=stack.outputs.get("EtcdVersion", ""),
         foreign_instances=[instance for instance in instances if not instance.is_own],

@@ -102,7 +102,9 @@ class Situation:
     recently_serving: Collection[str] = ()
     """The IDs of the members that have served in any health report of this observation, which repeats a slow one."""
     alarm_topic: AlarmTopic = field(default_factory=AlarmTopic)
-    """The SNS topic that the alarms notify."""
+    """The user's SNS topic that the alarms notify."""
+    email_topic: AlarmTopic = field(default_factory=AlarmTopic)
+    """The stack's own SNS topic, through which the alarms reach ``AlarmEmail``."""
     deployment_obstacle: str = ""
     """Why ``etcd-resize deploy`` would refuse the stack. It is looked up only if a finding advises that command."""
 

@@ -23,6 +23,7 @@ aws cloudformation describe-stacks --stack-name etcd --query 'Stacks[0].Outputs'
 CONDITION_NOTES = {
     None: "",
     "NamesTheCluster": " It is absent if the stack has no DNS names.",
+    "HasAlarmEmail": " It is absent without `AlarmEmail`.",
     "WithTls": " It is absent with `Tls=off`.",
 }
 DOCUMENTATION_LINKS = dict.fromkeys(

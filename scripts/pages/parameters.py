@@ -16,7 +16,8 @@ from playground.host.tools import ROOT
 
 PAGE_FILE, TEMPLATE_FILE = ROOT / "docs/reference/parameters.md", ROOT / "template.yaml"
 DOCUMENTATION_LINKS = {
-    "AlarmTopicArn": "../incidents/README.md#alarms",
+    "AlarmEmail": "../guides/monitoring.md#get-the-alarms",
+    "AlarmTopicArn": "../guides/monitoring.md#use-your-own-topic",
     "BaseUserData": "../guides/user-data.md",
     "CloudWatchMetrics": "costs.md",
     "Dialect": "dialects.md",
@@ -32,6 +33,7 @@ DOCUMENTATION_LINKS = {
     "Members": "../guides/deployment-tools.md#replace-members-without-etcd-resize",
     "PermissionsBoundary": "security.md#permissions-boundary",
     "RefreshDays": "../guides/replacing.md#patch-the-operating-system",
+    "RestartMembers": "../guides/replacing.md#restart-dead-members-automatically",
     "RestoreLeases": "../incidents/after-recovery.md#leases",
     "RestoreFrom": "../guides/snapshots.md#a-new-stack-from-a-snapshot",
     "SnapshotCopyBucket": "../guides/snapshots.md#copy-snapshots-to-another-region",

@@ -28,6 +28,7 @@ ARN_FORMATS = {
     "AWS::Logs::LogGroup": "logs:*:${AWS::AccountId}:log-group:{}*",
     "AWS::Route53::HostedZone": "route53:::hostedzone/*",
     "AWS::S3::Bucket": "s3:::{}",
+    "AWS::SNS::Topic": "sns:*:${AWS::AccountId}:{}",
 }
 """The format of the ARN of each resource type, without the prefix ``arn:<partition>:``."""
 NAME_PROPERTIES = ("DashboardName", "FunctionName", "LogGroupName", "Name")

@@ -92,6 +92,11 @@ PERMISSIONS_BY_PROPERTY: Mapping[str, Mapping[str, tuple[str, ...]]] = {
         "ReplicationConfiguration": ("s3:Put*Replication*", "s3:DeleteBucketReplication", "iam:PassRole"),
         "WebsiteConfiguration": ("s3:PutBucketWebsite", "s3:DeleteBucketWebsite"),
     },
+    "AWS::SNS::Subscription": {"SubscriptionRoleArn": ("iam:*",)},
+    "AWS::SNS::Topic": {
+        "DataProtectionPolicy": ("sns:PutDataProtectionPolicy",),
+        "DeliveryStatusLogging": ("iam:*",),
+    },
 }  # fmt: skip
 """For each resource type, the permissions that CloudFormation needs only if the property is set.
 

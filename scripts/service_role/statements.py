@@ -28,6 +28,7 @@ PARENT_RESOURCE_TYPES = {
     "AWS::Logs::MetricFilter": "AWS::Logs::LogGroup",
     "AWS::Route53::RecordSetGroup": "AWS::Route53::HostedZone",
     "AWS::S3::BucketPolicy": "AWS::S3::Bucket",
+    "AWS::SNS::Subscription": "AWS::SNS::Topic",
 }
 """The types whose permissions apply to a resource of another type, and that other type."""
 UPLOAD_BUCKET_ARNS = (

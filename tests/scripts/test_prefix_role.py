@@ -112,6 +112,7 @@ METADATA_ACTIONS = {
     *("logs:describelogstreams", "logs:describemetricfilters", "route53:gethostedzone"),
     *("route53:listqueryloggingconfigs", "route53:listresourcerecordsets", "route53:listtagsforresource"),
     *("ec2:describesecuritygroupreferences", "ec2:describevolumeattribute", "ssm:describeassociation"),
+    "sns:gettopicattributes",
 }
 """The actions that may describe foreign resources. None of them returns code, data or a secret."""
 

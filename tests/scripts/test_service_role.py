@@ -107,7 +107,7 @@ def test_each_release_accepts_its_own_role_and_no_role_that_lacks_a_required_rev
 @pytest.mark.parametrize(
     ("templates", "action"),
     [
-        (_copy_templates_with_resource("Topic", "AWS::SNS::Topic"), "sns:CreateTopic"),
+        (_copy_templates_with_resource("Queue", "AWS::SQS::Queue"), "sqs:CreateQueue"),
         (
             _copy_templates_with_resource("Logs", "AWS::S3::Bucket", LoggingConfiguration={}),
             "s3:PutBucketLogging",

@@ -22,7 +22,8 @@ DISCOVERY_HELP = "docs/guides/replacing.md#programs-that-ask-etcd-for-its-member
 DOMAIN_HELP = "docs/guides/networks.md#change-the-domain"
 ZONE_HELP = "docs/guides/networks.md#move-the-names-to-another-hosted-zone"
 EFFECTS_OF_EMPTYING = {
-    "AlarmTopicArn": "the alarms notify nobody",
+    "AlarmEmail": "that address no longer gets the alarms",
+    "AlarmTopicArn": "that topic no longer gets the alarms",
     "SnapshotCopyBucket": "the snapshots are no longer copied to another region or account",
     "SnapshotKeyArn": "new snapshots are no longer encrypted with that KMS key",
     "SnapshotCopyKeyArn": "new copies of the snapshots are no longer encrypted with that KMS key",

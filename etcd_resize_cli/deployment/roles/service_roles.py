@@ -48,6 +48,8 @@ from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.stack_parameters import StackParameters
 
 SECONDS_PER_MINUTE = 60
+FIRST_ROLE_REVISION_FOR_ALARM_EMAIL = 37
+"""The revision from which the role may create the stack's SNS topic and its subscription."""
 
 
 @dataclass(frozen=True)
@@ -224,6 +226,10 @@ def choose_service_role_and_prepare_stack(
             _require_within_reach(role, changed)
             kms_keys.require_role_allows_keys(account, role, changed)
 
+        # A stack that lacks the role's parameters gets them below, and then uses the role.
+        if role and (role.arn == (choice.role or current_role) or (created_stack and choice.parameters)):
+            require_role_allows_alarm_email(role, values)
+
     if created_stack and choice.parameters and requested is not None and not changer.dry_run:
         changer.echo(
             f"{changer.name}: first, its functions get the boundary that the role {ROLE_NAME} requires."
@@ -255,6 +261,16 @@ def _require_up_to_date_role(account: Account, role: ServiceRole, stack: Stack |
     if not stack and role.revision < get_minimum_role_revision():
         raise CommandError(
             f"the role {role.name} is older than this release, and may lack permissions: run {ROLE_COMMAND}"
+        )
+
+
+def require_role_allows_alarm_email(role: ServiceRole, values: Mapping[str, str]) -> None:
+    """Raise CommandError if these parameters have an ``AlarmEmail``, and the role is too old to create its topic."""
+    if StackParameters(values).alarm_email and role.revision < FIRST_ROLE_REVISION_FOR_ALARM_EMAIL:
+        command = f"{ROLE_COMMAND} --prefix {role.prefix}" if role.prefix else ROLE_COMMAND
+        raise CommandError(
+            f"the role {role.name} is too old to create the SNS topic for AlarmEmail: run {command}",
+            command=command,
         )
 
 

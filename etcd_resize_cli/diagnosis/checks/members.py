@@ -145,7 +145,9 @@ def check_foreign_members(situation: Situation) -> Iterator[Finding]:
 
 def check_restartable_members(situation: Situation) -> Iterator[Finding]:
     """Report the members that are down, and that a restart of their instances may bring back."""
-    if down := [member for member in _list_down_members(situation) if not _is_restart_futile(member)]:
+    if down := [
+        member for member in _list_down_members(situation) if not _is_restart_futile(member, situation)
+    ]:
         names = tuple(dict.fromkeys(member.name for member in down))
         safe = tuple(name for name in names if not find_obstacle(Restart((name,)), situation))
         text = ". ".join(map(_describe_failure, down))
@@ -173,7 +175,7 @@ def _list_down_members(situation: Situation) -> list[AssessedMember]:
     ]
 
 
-def _is_restart_futile(member: AssessedMember) -> bool:
+def _is_restart_futile(member: AssessedMember, situation: Situation) -> bool:
     """Return whether a restart cannot bring a member back, or has not brought it back."""
     if (
         member.divergence
@@ -181,13 +183,18 @@ def _is_restart_futile(member: AssessedMember) -> bool:
         or (member.cause and member.cause.kind in KINDS_THAT_NEED_REPLACEMENT)
     ):
         return True
+
     instance = member.instance
     min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
-    return bool(
-        instance
-        and instance.state == "running"
-        and min_seconds < instance.seconds_since_restart < max_seconds
-    )
+    if not instance or instance.seconds_since_restart <= min_seconds:
+        return False
+
+    # EC2 does not show a reboot, so only the health function knows about its own.
+    if situation.report.has_quorum and member.name in situation.report.list_affected_members(
+        "restart-failed"
+    ):
+        return True
+    return instance.state == "running" and instance.seconds_since_restart < max_seconds
 
 
 def _describe_failure(member: AssessedMember) -> str:
@@ -205,7 +212,7 @@ def _describe_failure(member: AssessedMember) -> str:
 
 def check_members_to_replace(situation: Situation) -> Iterator[Finding]:
     """Report the members of the stack that only a new instance can bring back."""
-    futile = [member for member in _list_down_members(situation) if _is_restart_futile(member)]
+    futile = [member for member in _list_down_members(situation) if _is_restart_futile(member, situation)]
     if situation.report.has_quorum and not situation.is_changing:
         futile += [
             member

@@ -10,6 +10,7 @@ from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
     SNAPSHOT,
     Action,
+    Subcommand,
     format_actions,
     parse_actions,
 )
@@ -144,7 +145,14 @@ def check_alarms(situation: Situation, *, has_other_findings: bool) -> Iterator[
 
 def check_alarm_topic(situation: Situation) -> Iterator[Finding]:
     """Report each known reason why the alarms' notifications cannot be delivered."""
+    yield from _check_email_topic(situation)
+
     topic = situation.alarm_topic
+    effect = (
+        "only AlarmEmail can get the alarms"
+        if situation.parameters.alarm_email
+        else "the alarms notify nobody"
+    )
     for applies, cause, remedy in (
         (topic.exists is False, "does not exist", "create it again, or set AlarmTopicArn to another topic"),
         (
@@ -161,10 +169,38 @@ def check_alarm_topic(situation: Situation) -> Iterator[Finding]:
         if applies:
             yield Finding(
                 "alarm",
-                f"the alarms notify nobody, because the topic {situation.parameters.alarm_topic_arn} {cause}",
+                f"{effect}, because the topic {situation.parameters.alarm_topic_arn} {cause}",
                 f"{remedy}. Then send a test (docs/guides/production.md#checklist)",
                 severity=Severity.WARNING,
             )
+
+
+def _check_email_topic(situation: Situation) -> Iterator[Finding]:
+    """Report that the alarms do not reach ``AlarmEmail``, and how to get a new request for its confirmation.
+
+    A subscription that the user makes by hand would outlast a change of the address, so the stack makes it again.
+    """
+    topic = situation.email_topic
+    address = situation.parameters.alarm_email
+    if not address or False not in (topic.exists, topic.has_confirmed_subscription):
+        return
+
+    renewal = "get a new email, deploy with an empty AlarmEmail, and then with the address again"
+    if situation.root_name in {"", situation.name} and not situation.parameters.managed_by:
+        deployments = [Subcommand(("deploy", f"AlarmEmail={value}")) for value in ("", address)]
+        renewal = f"{renewal}. Run: {format_actions(deployments, situation.options)}"
+
+    if topic.exists:
+        cause = "the stack's topic has no confirmed subscription"
+        remedy = (
+            f"open the link that AWS has sent to that address, which expires after 48 hours. To {renewal}"
+        )
+    else:
+        cause = "the stack's topic does not exist"
+        remedy = f"to create it and {renewal}"
+    yield Finding(
+        "alarm", f"the alarms do not reach {address}, because {cause}", remedy, severity=Severity.WARNING
+    )
 
 
 def check_snapshot_rate(parameters: StackParameters) -> Iterator[Finding]:

@@ -1,8 +1,9 @@
 """Implement the Lambda function ``ClusterHealth``, which runs every minute and on demand.
 
 It reads the stored state, tests a read and a write through each member, checks the DNS names, and builds the health
-report from the results. If ``HEAL_AFTER_MINUTES`` is set, it then repairs a dead member. If ``REFRESH_DAYS`` is set, it
-replaces members that have old images. It also retries a publication of DNS records that has failed.
+report from the results. If ``RESTART_MEMBERS`` is on, it then restarts a dead member. If ``HEAL_AFTER_MINUTES`` is set,
+it restarts and later replaces that member. If ``REFRESH_DAYS`` is set, it replaces members that have old images. It
+also retries a publication of DNS records that has failed.
 
 The function returns the report as data, with its text under the key "text". It also logs one line for each member,
 and the metrics in CloudWatch's embedded metric format, which needs no call to CloudWatch.
@@ -353,9 +354,11 @@ def handler(event: object, context: Any) -> dict[str, Any]:
 
     if not read_only:
         stop_abandoned_instances(stack.services, report.observed.state)
-    if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
+    replace_after = int(os.environ["HEAL_AFTER_MINUTES"]) * 60.0 or None
+    # During a rollback to an earlier release, this code can run with that release's variables.
+    if replace_after or os.environ.get("RESTART_MEMBERS") == "on":
         report = replace(
-            report, healing=_heal_and_log_outcome(stack, report, minutes * 60.0, read_only=read_only)
+            report, healing=_heal_and_log_outcome(stack, report, replace_after, read_only=read_only)
         )
     if days := int(os.environ["REFRESH_DAYS"]):
         hour = os.environ["REFRESH_HOUR"]
@@ -378,7 +381,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
 
 
 def _heal_and_log_outcome(
-    stack: ManagedStack, report: HealthCheck, replace_after: float, *, read_only: bool
+    stack: ManagedStack, report: HealthCheck, replace_after: float | None, *, read_only: bool
 ) -> AutomationStatus:
     """Take the next step of the healing, and log its outcome. A read-only run attempts nothing, so it is not logged."""
     if read_only:

@@ -1,4 +1,4 @@
-"""Replace a dead member, or all members when their images are old, by having the stack update itself.
+"""Restart a dead member, and have the stack update itself to replace that member, or all members with old images.
 
 The health function calls this module every minute, and ``planning.replacement`` makes the decisions.
 """
@@ -6,7 +6,7 @@ The health function calls this module every minute, and ``planning.replacement``
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from etcd_resize.aws import parse_busy_stack_status
@@ -89,17 +89,18 @@ def _run_automatic_action_if_safe(
 
 
 def heal_dead_member(
-    stack: ManagedStack, report: HealthCheck, replace_after: float, *, read_only: bool = False
+    stack: ManagedStack, report: HealthCheck, replace_after: float | None, *, read_only: bool = False
 ) -> AutomationStatus:
     """Start, reboot or replace the EC2 instance of a dead member if that is due, and return the status.
 
     Each call takes at most one step, and records the members' outages in S3.
 
-    ``report`` must be current. ``replace_after`` is the number of seconds after which a dead member is replaced.
-    With ``read_only``, the step is only returned, and nothing is started or written.
+    ``report`` must be current. ``replace_after`` is the number of seconds after which a dead member is replaced, or
+    None if it is only restarted. With ``read_only``, the step is only returned, and nothing is started or written.
     """
     services = stack.services
     prefix = stack.prefix
+    may_replace = replace_after is not None
 
     def plan_and_heal(view: ClusterView) -> AutomationStatus:
         now = services.clock.time()
@@ -120,7 +121,7 @@ def heal_dead_member(
             outages={outage.instance: outage for outage in current.members},
             stack=services.stacks.describe(stack.name),
             snapshot_age_ratio=report.snapshot_age_ratio,
-            failed_zones=_try_list_failed_zones(stack) if current.members else frozenset(),
+            failed_zones=_try_list_failed_zones(stack) if may_replace and current.members else frozenset(),
             divergences=report.observed.comparison.divergences,
             is_key_unusable=report.observed.is_key_unusable,
         )
@@ -150,29 +151,31 @@ def heal_dead_member(
             logger.info("%s", plan)
             _start_healing_step(stack, step, healing)
 
-        retirement_warnings = tuple(
-            describe_scheduled_stop(desired, stop_date)
-            for desired in desired_members
-            if (stop_date := healing.instances[desired.instance].scheduled_stop_date)
-        )
-        capacity_warnings = tuple(
-            Problem(
-                "capacity",
-                f"EC2 has no capacity to start the instance of {desired.name}",
-                member=desired.name,
-            )
-            for desired in desired_members
-            if healing.lacks_capacity(desired)
-        )
+        warnings = tuple(_describe_instance_problems(healing))
+        if not may_replace:
+            return AutomationStatus(step, warnings)
 
         obstacle = find_self_update_problem(healing.stack)
         is_blocked = bool(obstacle or healing.is_key_unusable) or (
             isinstance(step, Wait) and step.cause in {FAILED_ZONE_CAUSE, DIVERGED_CAUSE}
         )
-        warnings = (*retirement_warnings, *capacity_warnings, *filter(None, [obstacle]))
-        return AutomationStatus(step, warnings, is_blocked)
+        return AutomationStatus(step, (*warnings, *filter(None, [obstacle])), is_blocked)
 
-    return _run_automatic_action_if_safe(report, plan_and_heal, alarm=True)
+    return _run_automatic_action_if_safe(report, plan_and_heal, alarm=may_replace)
+
+
+def _describe_instance_problems(healing: HealingState) -> Iterator[Problem]:
+    """Yield a warning for each instance that AWS will stop or cannot start, or whose restart has not helped."""
+    for desired in healing.managed_members:
+        if stop_date := healing.instances[desired.instance].scheduled_stop_date:
+            yield describe_scheduled_stop(desired, stop_date)
+
+        if healing.lacks_capacity(desired):
+            text = f"EC2 has no capacity to start the instance of {desired.name}"
+            yield Problem("capacity", text, member=desired.name)
+        elif healing.has_restart_failed(desired):
+            text = f"the automatic restart has not brought {desired.name} back, and is not repeated"
+            yield Problem("restart-failed", text, member=desired.name)
 
 
 def _choose_admitted_step(stack: ManagedStack, view: ClusterView, steps: Sequence[Step]) -> Step | None:

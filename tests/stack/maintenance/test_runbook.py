@@ -48,6 +48,8 @@ EXPECTED_OUTPUT = {
 """Text that the commands of each section must print."""
 SECTIONS_TESTED_ELSEWHERE = {
     "Checklist",
+    "Get the alarms",
+    "Get a new request",
     "Lost quorum",
     "Snapshots",
     "Keys were deleted by mistake",
@@ -181,9 +183,8 @@ def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell)
         assert protection["DisableApiStop"]["Value"]
     world.wait_for_healthy_voters(3)
     assert world.list_termination_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
-    assert normalize_status(read_code_samples("README.md", "text")[-1]) == normalize_status(
-        one_down.replace("--stack etcd ", "")
-    )
+    without_notice = re.sub(r"\nNobody gets the alarms.*\n", "", one_down.replace("--stack etcd ", ""))
+    assert normalize_status(read_code_samples("README.md", "text")[-1]) == normalize_status(without_notice)
     assert "Next: etcd-resize repair" in two_down.replace("--stack etcd ", "")
 
 
@@ -271,7 +272,7 @@ def test_checklist_sends_a_test_message_to_the_alarm_topic(playground: Playgroun
 
     # The playground does not evaluate the alarm, so it would not end by itself.
     desk.run_commands(send_test, {"--state-value ALARM": "--state-value OK"})
-    assert "the alarms notify nobody" in desk.run_commands(["etcd-resize deploy AlarmTopicArn="])
+    assert "no longer gets the alarms" in desk.run_commands(["etcd-resize deploy AlarmTopicArn="])
 
 
 def test_json_status_has_the_write_latency_of_each_member(desk: DocShell) -> None:

@@ -76,7 +76,24 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
 ) -> None:
     begin = time.time()
     world = new_world(playground, "heals")
-    world.resize(3, HealAfterMinutes="5")
+    world.resize(3, RestartMembers="on")
+    assert fetch_health_report(world)["warnings"] == []
+    restarting = {grant.action for grant in Role.from_stack(playground, "heals", "Health").allowed}
+    assert "cloudformation:UpdateStack" not in restarting
+
+    stopped = world.get_machine(1)
+    playground.unprotect_instances(stopped.instance)
+    playground.client("ec2").stop_instances(InstanceIds=[stopped.instance])
+    wait_until(
+        lambda: "is restarted when" in fetch_health_report(world)["healing"],
+        "it is seen to be down",
+        interval=SLOW_POLL_INTERVAL_SECONDS,
+    )
+    backdate_outages(world, 2)
+    wait_for_call(world, "ec2:StartInstances", stopped.instance, begin)
+    world.wait_for_healthy_voters(3)
+
+    world.resize(3, RestartMembers="off", HealAfterMinutes="5")
     (warning,) = fetch_health_report(world)["warnings"]
     assert warning.startswith("the stack has no service role")
     world.update_stack_with_new_service_role(HealAfterMinutes="10")
@@ -109,17 +126,6 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
         assert world.fingerprint_machines() == healed, (
             "a deploy with the parameters from before the replacement"
         )
-
-        playground.unprotect_instances(first.instance)
-        ec2.stop_instances(InstanceIds=[first.instance])
-        wait_until(
-            lambda: "has not been healthy" in fetch_health_report(world)["healing"],
-            "it is seen to be down",
-            interval=SLOW_POLL_INTERVAL_SECONDS,
-        )
-        backdate_outages(world, 2)
-        wait_for_call(world, "ec2:StartInstances", first.instance, begin)
-        world.wait_for_healthy_voters(3)
 
         playground.pause(third)
         wait_until(

@@ -630,7 +630,7 @@ def test_every_function_s_errors_have_an_alarm() -> None:
 
 
 def test_every_alarm_notifies_topic_and_is_documented() -> None:
-    topic = {"Fn::If": ["HasAlarmTopic", [{"Ref": "AlarmTopicArn"}], {"Ref": "AWS::NoValue"}]}
+    topic = {"Fn::If": ["HasAlarmTopic", {"Ref": "AlarmTopicArns"}, {"Ref": "AWS::NoValue"}]}
     page = (ROOT / "docs/incidents/README.md").read_text()
     for name, alarm in collect_alarms().items():
         assert alarm["AlarmActions"] == alarm["OKActions"] == topic

@@ -2,8 +2,10 @@
 
 To heal a dead member, its instance is first started or rebooted once, because it still has the data. If that does
 not help in time, the stack updates itself to replace the member, with the checks and the rollback of any other
-update. Healing requires a quorum without the dead member. It never moves a member to another availability zone, and
-it waits while the member's zone is known to have failed, because the update would fail and delay the user's move.
+update. A stack with ``RestartMembers`` alone takes only the first of these steps.
+
+Healing requires a quorum without the dead member. It never moves a member to another availability zone, and it does
+not replace one while its zone is known to have failed, because the update would fail and delay the user's move.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ from etcd_resize.planning.replacement.self_update import (
     WAIT_FOR_KEY,
     find_self_update_problem,
     plan_wait_if_members_diverged,
+    plan_wait_if_stack_busy,
 )
 from etcd_resize.planning.rules import (
     format_member_labels,
@@ -52,6 +55,9 @@ MAX_OBSERVATION_GAP_SECONDS = 300.0
 recovered in between."""
 CAPACITY_RETRY_SECONDS = 300.0
 """How long healing waits before it repeats a start for which EC2 had no capacity."""
+RESTART_TIMEOUT_SECONDS = 300.0
+"""How long after its restart a member may be silent before the restart counts as failed. EC2 forces a reboot only
+after four minutes."""
 FAILED_ZONE_CAUSE: WaitCause = "zone"
 """The cause of a wait for a zone that has an outage or no capacity."""
 
@@ -93,6 +99,20 @@ class HealingState:
         """Return whether a member's instance is still stopped, because EC2 had no capacity to start it."""
         outage = self.outages.get(desired.instance)
         return bool(outage and outage.no_capacity_at) and self.instances[desired.instance].state == "stopped"
+
+    def has_diverged(self, desired: DesiredMember) -> bool:
+        """Return whether a member may have writes that the cluster lacks."""
+        return any(divergence.instance == desired.instance for divergence in self.divergences)
+
+    def has_restart_failed(self, desired: DesiredMember) -> bool:
+        """Return whether a member is still down, although it has had enough time since its automatic restart."""
+        outage = self.outages.get(desired.instance)
+        return bool(
+            outage
+            and outage.restart_attempted
+            and self.now - outage.restarted_at >= RESTART_TIMEOUT_SECONDS
+            and not self.is_starting(desired)
+        )
 
 
 def format_healing_token_prefix(member: str) -> str:
@@ -153,11 +173,12 @@ def record_starting_members(outages: Outages, assessment: Assessment, now: float
     return replace(outages, members=tuple(members))
 
 
-def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
+def plan_healing(healing: HealingState, replace_after_seconds: float | None) -> Plan:
     """Plan to restart or replace the instances of unhealthy members.
 
     An instance that AWS has scheduled to be stopped is also replaced. The plan is empty if no member is affected.
-    ``replace_after_seconds`` is how long a member must be down before it is replaced.
+    ``replace_after_seconds`` is how long a member must be down before it is replaced. With None, no member is
+    replaced.
     """
     goal = "heal the cluster"
     uncertainty = _plan_wait_if_health_uncertain(healing.view)
@@ -168,24 +189,36 @@ def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
         if healing.view.find_member_by_url(managed.identity.peer_url)
     ]
     down = [member for member in members if member.instance in healing.outages]
-    affected = down or [
-        member for member in members if healing.instances[member.instance].scheduled_stop_date
-    ]
+    retiring = [member for member in members if healing.instances[member.instance].scheduled_stop_date]
+    affected = down if replace_after_seconds is None else down or retiring
 
     if not (affected or uncertainty):
         return Plan(goal)
-    if healing.stack.status.is_changing:
-        return Plan(goal, (Wait("busy", f"the stack is being changed ({healing.stack.status})"),))
-    if uncertainty:
-        return Plan(goal, (uncertainty,))
+    if (
+        wait_step := plan_wait_if_stack_busy(healing.stack)
+        or _plan_wait_if_deletion_failed(healing)
+        or uncertainty
+    ):
+        return Plan(goal, (wait_step,))
 
     # A diverged member that was stopped by hand would serve its clients again.
-    diverged = {divergence.instance for divergence in healing.divergences}
     silent = [
-        desired for desired in down if not (desired.instance in diverged or healing.is_starting(desired))
+        desired for desired in down if not (healing.has_diverged(desired) or healing.is_starting(desired))
     ]
-    restarts = tuple(step for desired in silent if (step := _plan_instance_restart(healing, desired)))
-    return Plan(goal, restarts or (_plan_member_replacement(healing, affected[0], replace_after_seconds),))
+    if restarts := tuple(step for desired in silent if (step := _plan_instance_restart(healing, desired))):
+        return Plan(goal, restarts)
+
+    if replace_after_seconds is None:
+        waits = (_plan_wait_for_restart(healing, desired) for desired in silent)
+        return Plan(goal, tuple(filter(None, waits)))
+    return Plan(goal, (_plan_member_replacement(healing, affected[0], replace_after_seconds),))
+
+
+def _plan_wait_if_deletion_failed(healing: HealingState) -> Wait | None:
+    """Return a ``Wait`` step if the stack is partly deleted. The deletion may have stopped its members."""
+    if not healing.stack.status.is_deletion:
+        return None
+    return Wait("stack", "the deletion of the stack has begun, so nothing is done automatically")
 
 
 def _plan_wait_if_health_uncertain(view: ClusterView) -> Wait | None:
@@ -226,6 +259,24 @@ def _plan_instance_restart(healing: HealingState, desired: DesiredMember) -> Ste
     if state == "stopped":
         return StartInstance(desired)
     return RebootInstance(desired) if state == "running" else None
+
+
+def _plan_wait_for_restart(healing: HealingState, desired: DesiredMember) -> Wait | None:
+    """Return a ``Wait`` step if the restart of an unhealthy member is still to come, or may still take effect."""
+    if healing.instances[desired.instance].state == TERMINATED:
+        return None
+    if healing.lacks_capacity(desired):
+        return Wait(
+            "retry", f"the start of {desired.name} is repeated every {CAPACITY_RETRY_SECONDS / 60:g} minutes"
+        )
+    if healing.has_restart_failed(desired):
+        return None
+    if healing.outages[desired.instance].restart_attempted:
+        return Wait("start", f"{desired.name} has just been restarted, and may need a few minutes")
+    return Wait(
+        "outage",
+        f"{desired.name} is restarted when it has been down for {HEALING_GRACE_SECONDS / 60:g} minutes",
+    )
 
 
 def _plan_member_replacement(

@@ -1,0 +1,216 @@
+"""Test that a stack with ``RestartMembers`` alone restarts a dead member once, and nothing that must stay stopped."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.records import BOOTSTRAPPING, JOINING
+from tests.support.account.advice import find_advice
+from tests.support.account.damaged_cluster import DamagedCluster
+from tests.support.checkout.templates import TEMPLATE_DEFAULTS
+from tests.support.fakes.durations import Durations
+from tests.support.fakes.recovery.recovery_steps import (
+    count_writes,
+    get_host,
+    get_instance,
+    recover_without_replacements,
+    restore_without_replacements,
+)
+from tests.support.fakes.updates.schedules import invoke_health_function
+from tests.support.sweep.stack import SweptStack
+from tests.support.sweep.worlds import situations
+
+RESTARTS = TEMPLATE_DEFAULTS | {"RestartMembers": "on"}
+
+
+def run_health_checks(
+    world: SweptStack, minutes: int, parameters: dict[str, str] = RESTARTS
+) -> dict[str, Any]:
+    """Invoke the health function once a minute, carry out its starts and reboots, and return its last report."""
+    for _ in range(minutes):
+        world.clock.sleep(60)
+        known_count = len(world.instances.power_actions)
+        report = invoke_health_function(world, parameters, {})
+        for action, instance in map(str.split, world.instances.power_actions[known_count:]):
+            host = world.hosts[instance]
+            restarted_at = host.restarted_at
+            world.set_power(instance, is_powered=action != "stop")
+            if action == "restart":
+                host.restarted_at = restarted_at  # EC2 shows no reboot.
+    return report
+
+
+def run_status(world: SweptStack) -> str:
+    account = DamagedCluster(world).account
+    account.lambda_.functions["etcd-etcd-health"] = lambda event: invoke_health_function(
+        world, RESTARTS, event
+    )
+    return account.run("etcd-resize status").stdout
+
+
+def stop_member() -> SweptStack:
+    return situations.stop_instances(situations.create_healthy_stack(), 2)
+
+
+def crash_member() -> SweptStack:
+    return situations.break_hosts(situations.create_healthy_stack(), 2, has_crashed=True)
+
+
+@pytest.mark.parametrize(("arrange", "action"), [(stop_member, "start"), (crash_member, "restart")])
+@pytest.mark.parametrize(
+    "stack",
+    [
+        StackDescription("UPDATE_COMPLETE"),
+        StackDescription("UPDATE_ROLLBACK_COMPLETE"),
+        StackDescription("CREATE_COMPLETE", parent="arn:parent"),
+    ],
+    ids=["without a role", "after a rollback", "nested"],
+)
+def test_dead_member_returns_on_its_instance_after_the_grace_period(
+    arrange: Callable[[], SweptStack], action: str, stack: StackDescription
+) -> None:
+    world = arrange()
+    world.stacks.stack = stack
+    instance, writes = get_instance(world, 2), count_writes(world)
+
+    assert "is restarted when it has been down for 2 minutes" in run_health_checks(world, 2)["healing"]
+    assert world.instances.power_actions == []
+
+    report = run_health_checks(world, 2)
+    assert (report["state"], report["healing"], report["warnings"]) == ("healthy", "", [])
+    assert (world.instances.power_actions, world.stacks.updates) == ([f"{action} {instance}"], [])
+    assert count_writes(world) == writes
+
+
+def test_by_default_a_stopped_member_stays_stopped() -> None:
+    world = stop_member()
+    assert run_health_checks(world, 6, TEMPLATE_DEFAULTS)["healing"] == "off"
+    assert world.instances.power_actions == []
+
+
+def test_heal_after_minutes_implies_the_restart() -> None:
+    world = stop_member()
+    assert run_health_checks(world, 4, TEMPLATE_DEFAULTS | {"HealAfterMinutes": "60"})["state"] == "healthy"
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_restart_that_does_not_help_is_not_repeated_and_status_advises_the_replacement(
+    *, is_stopped: bool
+) -> None:
+    world = situations.break_hosts(situations.create_healthy_stack(), 2, is_firewalled=True)
+    world.set_power(get_instance(world, 2), is_powered=not is_stopped)
+    get_host(world, 2).restarted_at = float("-inf")
+
+    run_health_checks(world, 4)
+    assert "etcd-2 has just been restarted" in run_status(world)
+    assert "replace" not in find_advice(run_status(world))
+
+    for minutes in (5, 60):  # After an hour, EC2's time of the last start no longer counts.
+        run_health_checks(world, minutes)
+        assert find_advice(run_status(world)) == "etcd-resize replace etcd-2"
+    assert (len(world.instances.power_actions), world.stacks.updates) == (1, [])
+
+
+def test_status_waits_for_a_restart_by_hand_after_the_automatic_one() -> None:
+    world = situations.break_hosts(situations.create_healthy_stack(), 2, is_firewalled=True)
+    run_health_checks(world, 9)
+    for is_powered in (False, True):
+        world.set_power(get_instance(world, 2), is_powered=is_powered)
+    run_health_checks(world, 1)
+    assert "replace" not in find_advice(run_status(world))
+
+
+def test_slow_start_after_the_restart_is_no_failure() -> None:
+    world = stop_member()
+    world.set_durations(Durations(start=900, database_bytes=8 * 1024**3))
+    report = run_health_checks(world, 12)
+    assert report["state"] == "degraded"
+    assert "restart-failed" not in {warning["kind"] for warning in report["findings"]["warnings"]}
+    assert run_health_checks(world, 8)["state"] == "healthy"
+    assert len(world.instances.power_actions) == 1
+
+
+def test_terminated_or_retiring_instance_is_not_replaced() -> None:
+    world = situations.create_healthy_stack()
+    world.instances.scheduled_stops[get_instance(world, 1)] = "2027-06-01"
+    report = run_health_checks(world, 3)
+    assert (report["healing"], len(report["warnings"])) == ("", 1)
+
+    situations.terminate_members(world, 2)
+    assert run_health_checks(world, 10)["healing"] == ""
+    assert (world.instances.power_actions, world.stacks.updates) == ([], [])
+    assert "replace etcd-2" in find_advice(run_status(world))
+
+
+# --- What must stay stopped ---
+
+
+def restore_beside_stopped_member() -> SweptStack:
+    """Leave etcd-2 stopped with the data of the cluster that a finished restore has ended."""
+    world = stop_member()
+    restore_without_replacements(world, give_up=["etcd-2"])
+    return world
+
+
+def give_up_stopped_majority() -> SweptStack:
+    """Leave two stopped members that could form the old cluster again, beside the one that a repair has rebuilt."""
+    world = situations.fill_disks(2, 3)
+    recover_without_replacements(world, give_up=["etcd-2", "etcd-3"])
+    assert len(world.instances.stopped) == 2
+    return situations.break_hosts(world, 2, 3, is_disk_full=False)
+
+
+def stop_member_of_unfinished_restore(phase: str) -> SweptStack:
+    return situations.stop_instances(situations.interrupt_recovery(phase), 2)
+
+
+def stop_member_with_stack_status(status: str) -> SweptStack:
+    world = stop_member()
+    world.stacks.stack = replace(world.stacks.stack, status=StackStatus(status))
+    return world
+
+
+def stop_removed_member() -> SweptStack:
+    """Leave the instance of a member that has left etcd, as an interrupted replacement does."""
+    world = stop_member()
+    world.etcd.members = [member for member in world.etcd.members if member.name != "etcd-2"]
+    return world
+
+
+STOPPED_ON_PURPOSE: dict[str, Callable[[], SweptStack]] = {
+    "no quorum": situations.stop_majority,
+    "finished restore": restore_beside_stopped_member,
+    "finished repair": give_up_stopped_majority,
+    "unfinished repair": lambda: situations.stop_old_members_during_bootstrap(has_started=True),
+    "bootstrapping restore": lambda: stop_member_of_unfinished_restore(BOOTSTRAPPING),
+    "joining restore": lambda: stop_member_of_unfinished_restore(JOINING),
+    "split brain": lambda: situations.split_member_off(is_stopped=True),
+    "replacement": lambda: stop_member_with_stack_status("UPDATE_IN_PROGRESS"),
+    "cleanup": lambda: stop_member_with_stack_status("UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"),
+    "removed member": stop_removed_member,
+    "deletion": lambda: stop_member_with_stack_status("DELETE_IN_PROGRESS"),
+    "failed deletion": lambda: stop_member_with_stack_status("DELETE_FAILED"),
+}
+
+
+@pytest.mark.parametrize("situation", STOPPED_ON_PURPOSE)
+def test_member_that_was_stopped_on_purpose_is_not_started(situation: str) -> None:
+    world = STOPPED_ON_PURPOSE[situation]()
+    assert world.instances.stopped
+    world.instances.power_actions.clear()
+    run_health_checks(world, 8)
+    assert (world.instances.power_actions, world.stacks.updates) == ([], [])
+
+
+def test_member_that_a_repair_has_isolated_is_not_rebooted() -> None:
+    world = situations.split_member_off()
+    DamagedCluster(world).account.run("etcd-resize repair --yes")
+    assert get_host(world, 3).machine.stopped
+    run_health_checks(world, 8)
+    assert world.instances.power_actions == []
