@@ -148,6 +148,7 @@ def _print_report(
             v2_keys.describe_snapshot_gap(situation.report),
             summary.format_patch_release_notice(situation.report),
             summary.format_outdated_members_notice(stack.outputs),
+            summary.format_unused_safeguards_notice(situation),
         )
         for text in filter(None, () if stack.status.way_out == WayOut.FINISH_DELETION else notes):
             print(f"\n{text}")

@@ -28,6 +28,10 @@ from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict
 
 MIB = 1024 * 1024
+RESTART_SETTINGS = {"RestartMembers": "RestartMembers=on", "HealAfterMinutes": "HealAfterMinutes"}
+"""What to set so that the stack restarts dead members, by parameter. The one with fewer permissions comes first."""
+MIN_SIZE_FOR_RESTARTS = 3
+"""The stack restarts a member only if the others have a quorum."""
 
 
 def format_health_headline(stack: str, verdict: ClusterVerdict) -> str:
@@ -186,6 +190,29 @@ def format_patch_release_notice(report: HealthReport) -> str:
     """Return a notice that a newer etcd patch release exists, or an empty string if the members run the newest."""
     version = report.newer_version
     return f"etcd {version} is a newer patch release: etcd-resize upgrade installs it." if version else ""
+
+
+def format_unused_safeguards_notice(situation: Situation) -> str:
+    """Return one sentence if the alarms notify nobody, or if dead members are not restarted, or else an empty string.
+
+    It names only parameters that the stack has, because the stack may be of an earlier release.
+    """
+    parameters = situation.parameters
+    clauses = []
+
+    recipient_names = [name for name in ("AlarmEmail", "AlarmTopicArn") if name in parameters]
+    if recipient_names and not parameters.sends_alarms:
+        clauses.append(f"nobody gets the alarms (set {recipient_names[0]})")
+
+    restart_settings = [setting for name, setting in RESTART_SETTINGS.items() if name in parameters]
+    size = max(situation.report.wanted, len(situation.report.members))
+    if restart_settings and not parameters.restarts_members:
+        clauses.append(f"dead members are not restarted (set {restart_settings[0]})")
+    elif restart_settings and 0 < size < MIN_SIZE_FOR_RESTARTS:
+        clauses.append(f"dead members are not restarted (that needs {MIN_SIZE_FOR_RESTARTS} members)")
+
+    text = ", and ".join(clauses)
+    return f"{text[0].upper()}{text[1:]}." if text else ""
 
 
 def format_outdated_members_notice(outputs: Mapping[str, str]) -> str:

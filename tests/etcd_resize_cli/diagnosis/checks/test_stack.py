@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import re
+import shlex
 import textwrap
 
 import pytest
@@ -13,14 +14,19 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment.messages.risks import describe_empty_values
 from etcd_resize_cli.diagnosis import ranking
 from etcd_resize_cli.diagnosis.checks.stack import check_snapshot_age_limit
+from etcd_resize_cli.diagnosis.output.summary import format_unused_safeguards_notice
 from etcd_resize_cli.stack_parameters import StackParameters
 from playground.host.tools import ROOT
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, REGION, build_error
+from tests.support.fakes.builders.situations import parse_situation
 
 TOPIC = f"arn:aws:sns:{REGION}:{ACCOUNT_ID}:on-call"
 SUBSCRIBED = {"SubscriptionsConfirmed": "1"}
+UNCONFIRMED = {"SubscriptionsConfirmed": "0", "SubscriptionsPending": "1"}
+EMAIL_TOPIC = f"arn:aws:sns:{REGION}:{ACCOUNT_ID}:etcd-EtcdEmailTopic-1A2B3C"
+ADDRESS = "o'brien@example.com"
 DAILY = "cron(0 3 * * ? *)"
 UNUSED_OR_SET_BY_THE_STACK = {"AutomaticReplacement", "TlsGeneration"}
 
@@ -60,9 +66,111 @@ def test_undeliverable_alarms_are_a_warning(attributes: dict[str, str] | None, c
         assert TOPIC in warning
 
 
+def create_email_account(attributes: dict[str, str] | None, **parameters: str) -> FakeAccount:
+    """Create a stack with ``AlarmEmail``. Its topic has these attributes, or is deleted."""
+    account = FakeAccount()
+    stack = add_cluster(account)
+    stack.parameters.update(AlarmEmail=ADDRESS, **parameters)
+    stack.outputs["AlarmEmailTopicArn"] = EMAIL_TOPIC
+    if attributes is not None:
+        account.sns.topics[EMAIL_TOPIC] = attributes
+    return account
+
+
+def read_warnings(account: FakeAccount) -> list[str]:
+    terminal = account.run("etcd-resize status --json")
+    document = json.loads(terminal.stdout)
+    assert (terminal.exit_status, document["next"]) == (0, "")
+    return list(document["warnings"])
+
+
+@pytest.mark.parametrize(
+    ("attributes", "cause"), [(UNCONFIRMED, "no confirmed subscription"), (None, "does not exist")]
+)
+def test_status_says_how_to_get_a_new_email(attributes: dict[str, str] | None, cause: str) -> None:
+    (warning,) = read_warnings(create_email_account(attributes))
+    assert cause in warning
+    assert [shlex.split(command) for command in warning.partition("Run: ")[2].split(" && ")] == [
+        ["etcd-resize", "deploy", "AlarmEmail="],
+        ["etcd-resize", "deploy", f"AlarmEmail={ADDRESS}"],
+    ]
+
+
+def test_stack_of_terraform_is_not_told_to_deploy_with_the_command() -> None:
+    (warning,) = read_warnings(create_email_account(UNCONFIRMED, ManagedBy="terraform"))
+    assert "an empty AlarmEmail" in warning
+    assert "etcd-resize deploy" not in warning
+
+
+@pytest.mark.parametrize(
+    ("email_attributes", "own_attributes", "expected"),
+    [
+        (SUBSCRIBED, SUBSCRIBED, []),
+        ({}, SUBSCRIBED, []),
+        (UNCONFIRMED, SUBSCRIBED, [ADDRESS]),
+        (SUBSCRIBED, UNCONFIRMED, [TOPIC]),
+        (UNCONFIRMED, UNCONFIRMED, [ADDRESS, TOPIC]),
+    ],
+)
+def test_each_of_two_topics_has_its_own_warning(
+    email_attributes: dict[str, str], own_attributes: dict[str, str], expected: list[str]
+) -> None:
+    account = create_email_account(email_attributes, AlarmTopicArn=TOPIC)
+    account.sns.topics[TOPIC] = own_attributes
+    for recipient, warning in zip(expected, read_warnings(account), strict=True):
+        assert recipient in warning
+        assert "nobody" not in warning
+
+
+DEFAULTS = {"AlarmEmail": "", "AlarmTopicArn": "", "RestartMembers": "off", "HealAfterMinutes": "0"}
+
+
+@pytest.mark.parametrize(
+    ("parameters", "line"),
+    [
+        (
+            DEFAULTS,
+            "Nobody gets the alarms (set AlarmEmail), and dead members are not restarted (set RestartMembers=on).",
+        ),
+        (DEFAULTS | {"AlarmEmail": ADDRESS}, "Dead members are not restarted (set RestartMembers=on)."),
+        (
+            DEFAULTS | {"AlarmEmail": ADDRESS, "RestartMembers": "on"},
+            "Dead members are not restarted (that needs 3 members).",
+        ),
+        (
+            {"AlarmTopicArn": "", "HealAfterMinutes": "0"},
+            "Nobody gets the alarms (set AlarmTopicArn), and dead members are not restarted (set HealAfterMinutes).",
+        ),
+    ],
+)
+def test_unused_safeguards_get_one_line_that_changes_nothing_else(
+    parameters: dict[str, str], line: str
+) -> None:
+    quiet, plain = (create_account(**values).run("etcd-resize status") for values in (parameters, {}))
+    assert (quiet.stdout, quiet.stderr, quiet.exit_status) == (f"{plain.stdout}\n{line}\n", plain.stderr, 0)
+    assert read_warnings(create_account(**parameters)) == []
+
+
+@pytest.mark.parametrize("recipient", [{"AlarmEmail": ADDRESS}, {"AlarmTopicArn": TOPIC}])
+@pytest.mark.parametrize("restarts", [{"RestartMembers": "on"}, {"HealAfterMinutes": "10"}])
+def test_either_parameter_ends_each_half_of_the_line(
+    recipient: dict[str, str], restarts: dict[str, str]
+) -> None:
+    def format_notice(parameters: dict[str, str]) -> str:
+        return format_unused_safeguards_notice(
+            parse_situation({"wanted": 3}, parameters=DEFAULTS | parameters)
+        )
+
+    assert format_notice(restarts) == "Nobody gets the alarms (set AlarmEmail)."
+    assert format_notice(recipient | restarts) == ""
+
+
 @pytest.mark.parametrize("denial", [ACCESS_DENIED, build_error("AuthorizationError", "not authorized", 403)])
 def test_status_prints_nothing_new_if_it_may_not_read_the_topic(denial: Exception) -> None:
     account = create_account(AlarmTopicArn=TOPIC)
+    account.responses["get_topic_attributes"] = denial
+    assert account.run("etcd-resize status").output == create_account().run("etcd-resize status").output
+    account = create_email_account(UNCONFIRMED)
     account.responses["get_topic_attributes"] = denial
     assert account.run("etcd-resize status").output == create_account().run("etcd-resize status").output
 
@@ -157,7 +265,7 @@ def test_update_names_the_value_that_it_empties(command: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["AlarmTopicArn", "SnapshotCopyBucket", "SnapshotKeyArn", "SnapshotCopyKeyArn"]
+    "name", ["AlarmEmail", "AlarmTopicArn", "SnapshotCopyBucket", "SnapshotKeyArn", "SnapshotCopyKeyArn"]
 )
 @pytest.mark.parametrize(("old", "new", "warns"), [("a", "", True), ("", "", False), ("a", "b", False)])
 def test_only_the_update_that_empties_a_value_is_warned_of(
