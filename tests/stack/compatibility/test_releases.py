@@ -734,13 +734,52 @@ def test_cluster_that_has_migrated_with_release_0_7_imports_its_ca_after_the_upd
         assert old.run_etcdctl("get", "key", endpoints=world.endpoints).split() == ["key", "before"]
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
+with_release_0_17 = pytest.mark.parametrize(
     "release",
     [archive for archive in files.list_release_archives() if "0.17.0" in archive.name],
     indirect=True,
     ids=files.get_archive_version,
 )
+
+
+@pytest.mark.long
+@with_release_0_17
+def test_update_from_release_0_17_turns_nothing_on_and_only_an_email_needs_a_newer_role(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "unmailed")
+    shell, address = DocShell(world, tmp_path), "on-call@example.com"
+    deploy_under_role_of_release(release, world, shell, request)
+    machines = world.fingerprint_machines()
+
+    refusal = shell.run_commands([f"! etcd-resize deploy AlarmEmail={address}"])
+    assert "AlarmEmail" not in playground.get_stack_parameters(world.stack)
+    assert world.status == "UPDATE_COMPLETE"
+
+    shell.run_commands(["etcd-resize deploy"])
+    parameters = playground.get_stack_parameters(world.stack)
+    assert (parameters["RestartMembers"], parameters["AlarmEmail"]) == ("off", "")
+    assert playground.invoke_function(world.stack, "Watch/ClusterHealth")["healing"] == "off"
+    shell.run_commands(["etcd-resize deploy RestartMembers=on"])
+    assert playground.invoke_function(world.stack, "Watch/ClusterHealth")["healing"] == ""
+
+    # Other tools cannot refuse in advance, so their update rolls back.
+    playground.start_stack_update(world.stack, {"AlarmEmail": address})
+    assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_COMPLETE"
+    explanation = " ".join(shell.run_commands(["etcd-resize why"]).split())
+    assert re.search(r"sns:CreateTopic.*etcd-resize (--stack unmailed )?role\b", explanation), explanation
+
+    (update_role,) = re.findall("AlarmEmail: run (.+)", refusal)
+    shell.run_commands(
+        [update_role.replace("--stack unmailed ", ""), f"etcd-resize deploy AlarmEmail={address}"]
+    )
+    assert "AlarmEmailTopicArn" in playground.get_outputs(world.stack)
+    assert world.fingerprint_machines() == machines
+    world.delete()
+
+
+@pytest.mark.long
+@with_release_0_17
 def test_tags_that_the_role_of_release_0_17_may_not_pass_on_lead_to_its_update(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.model.membership import build_client_url
+from etcd_resize.planning.replacement.healing import HEALING_GRACE_SECONDS
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections
@@ -19,7 +21,9 @@ from playground.machines.machines import Machine
 from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
+from tests.support.stacks.instances import stop_members
 from tests.support.stacks.manual_changes import force_new_cluster_without_systemd, run_on_machine
+from tests.support.stacks.permissions import read_aws_calls
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
@@ -185,6 +189,35 @@ def test_advice_loses_no_write_of_a_restored_member(
     assert read_test_keys(world) == {b"k-common", b"k-majority"}
     desk.run_commands([f"etcd-resize restore {uri} --prefix k-lone --yes"])
     assert read_test_keys(world) == {b"k-common", b"k-majority", b"k-lone"}
+
+
+def test_member_that_has_split_off_stays_stopped_while_its_data_is_saved_by_hand(
+    playground_containers: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    """The stack must accept the pause in a split brain, and must not start the member again without it, either."""
+    (pause,) = read_command_blocks("docs/incidents/manual-repair.md")["Pause the automatic restarts"]
+    world = new_world(playground_containers, "saved")
+    world.resize(3, RestartMembers="on")
+    desk, machine = DocShell(world, tmp_path), world.get_machine(1)
+    run_on_machine(machine, RESTORE_ALONE.format(name=machine.name, address=machine.address))
+    put_key_through(world, 1, b"k-lone")
+    wait_until(
+        lambda: "has split off" in desk.run_commands(["etcd-resize status || true"]), "the split is seen"
+    )
+    assert fetch_cluster_state(world) == "degraded"
+
+    stop_members(world, [1])
+    stopped_at = time.time()
+    deadline = stopped_at + HEALING_GRACE_SECONDS + 20
+    wait_until(
+        lambda: fetch_cluster_state(world) and time.time() > deadline,
+        "the grace period is over",
+        timeout=HEALING_GRACE_SECONDS + 90,
+        interval=10,
+    )
+    assert "ec2:StartInstances" not in {call.action for call in read_aws_calls(world.playground, stopped_at)}
+    assert "UPDATE_COMPLETE" in desk.run_commands(pause)
+    assert world.playground.invoke_function(world.stack, "Watch/ClusterHealth")["healing"] == "off"
 
 
 def test_advice_brings_back_the_writes_that_a_forced_member_has_missed(
