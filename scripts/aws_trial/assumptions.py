@@ -266,6 +266,8 @@ UNCHECKED_ASSUMPTIONS = (
     "Whether a copy works with a KMS key of another account: set SnapshotCopyKeyArn, and take a snapshot.",
     "The cost: check the bill after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes, and terminate an instance.",
+    "Whether the stack restarts a dead member within six minutes: set RestartMembers=on, and stop an instance.",
+    "Whether an alarm reaches AlarmEmail: confirm the subscription, and send the test of the production checklist.",
 )
 
 
