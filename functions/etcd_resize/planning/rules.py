@@ -213,6 +213,27 @@ def plan_disarm_nospace_alarm(
     return (DisarmAlarm(),) if all_have_headroom else ()
 
 
+def describe_members_that_stay_full(
+    view: ClusterView, quotas: Mapping[str, int], staying_names: Collection[str]
+) -> str:
+    """Return a warning if an update keeps members whose quota prevents the end of a NOSPACE alarm, or an empty string.
+
+    ``quotas`` maps each managed member's address to its quota in bytes.
+    """
+    full_members = [
+        member
+        for member in view.members
+        for host in member.hosts & quotas.keys()
+        if member.name in staying_names and not has_quota_headroom(member.health.db_size, quotas[host])
+    ]
+    if not (full_members and view.find_alarms(NOSPACE_ALARM)):
+        return ""
+    return (
+        "the database is full, and the larger QuotaBackendBytes applies only to new members, so clients cannot write"
+        f" until these are replaced: {format_member_labels(full_members)}. Run etcd-resize replace --all"
+    )
+
+
 def plan_refusal_if_wrong_peer_port(members: Iterable[Member], own_hosts: Collection[str]) -> Refuse | None:
     """Return a ``Refuse`` step if one of the stack's members is registered in etcd with the wrong peer port.
 

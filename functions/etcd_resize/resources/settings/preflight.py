@@ -19,6 +19,8 @@ from etcd_resize.engine.stack import (
 )
 from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import GaveUp, Refused, Retryable
+from etcd_resize.model.aws.stack_description import parse_stack_name
+from etcd_resize.model.formats.text import add_stack_option
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Plan
 from etcd_resize.model.records import (
@@ -32,6 +34,7 @@ from etcd_resize.planning.rules import (
     HEALTH_TIMEOUT_SECONDS,
     Progress,
     RequestedChange,
+    describe_members_that_stay_full,
     preflight_check,
 )
 from etcd_resize.resources.settings.markers import replaces_all_members
@@ -63,7 +66,23 @@ def check_running_cluster(
         ownership.format_disowned_cluster_warning(stack, state, view),
         *existing_cluster.examine_existing_members(stack, state, view),
         _check_upgrade_keeps_v2_api(stack, state, record, view, changes_members=changes_members),
+        _warn_if_database_stays_full(stack, state, record, view),
     ]
+
+
+def _warn_if_database_stays_full(
+    stack: ManagedStack, state: State, record: StoredSettings, view: ClusterView
+) -> str:
+    """Return a warning if the update raises the quota of a full database without replacing the members."""
+    settings = stack.settings
+    markers = zip(record.markers.current[: settings.size], record.previous_markers.current, strict=False)
+    replaced = {number for number, (new, old) in enumerate(markers, 1) if new != old}
+    staying_names = {
+        f"{settings.cluster}-{number}" for number in range(1, settings.size + 1) if number not in replaced
+    }
+
+    warning = describe_members_that_stay_full(view, state.quotas, staying_names)
+    return add_stack_option(warning, parse_stack_name(record.stack_id))
 
 
 def _check_upgrade_keeps_v2_api(
