@@ -21,6 +21,7 @@ from playground.server.ec2.descriptions import (
 from playground.server.ec2.instances import InstanceHandler
 from playground.server.ec2.interfaces import (
     InterfaceHandler,
+    choose_public_address,
     delete_unattached_interface,
     describe_interfaces,
     modify_interface_public_ip_attribute,
@@ -81,6 +82,7 @@ def install_ec2(machines: MachineManager, control_dir: Path) -> None:
     instances = InstanceHandler(machines, control_dir, zones, interfaces, protection, power)
     _install_resource_handlers(instances, interfaces)
     ec2._az_id_for_zone_name = vpc.get_zone_id
+    ec2._random_ip = partial(_choose_address, ec2._random_ip)
     original = dict(ec2._ACTION_MAP)
 
     def extend(name: str, action: Callable[..., Response]) -> dict[str, Action]:
@@ -139,3 +141,8 @@ def _install_resource_handlers(instances: InstanceHandler, interfaces: Interface
     provisioners._RESOURCE_HANDLERS["AWS::EC2::SecurityGroup"]["delete"] = delete_security_group
     for resource_type in ("AWS::EC2::Instance", "AWS::EC2::NetworkInterface", "AWS::EC2::VPCEndpoint"):
         provisioners._STACK_TAG_PROPERTY[resource_type] = ("Tags", "list")
+
+
+def _choose_address(choose_random_address: Callable[[str], str], prefix: str) -> str:
+    """Return an address with this prefix if it is private. ministack's public ones belong to real hosts on AWS."""
+    return choose_random_address(prefix) if prefix.startswith("10.") else choose_public_address()

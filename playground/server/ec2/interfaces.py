@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import itertools
 
 from playground.server.cloudformation.resource_handlers import Vanished
 from playground.server.ec2.protocol import Action, Ec2Error, Parameters, Response, get_parameter, parse_bool
@@ -14,6 +15,18 @@ FIRST_HOST_OCTET = 11
 network itself."""
 FIRST_MAPPED_SUBNET_OCTET = 200
 """The third octet of the addresses that are assigned to the first subnet outside the default VPC."""
+PUBLIC_NETWORKS = ("198.51.100.0/24", "192.0.2.0/24")
+"""The networks of all public addresses. They are reserved for documentation, so a command that the user runs with
+such an address, like ``scp``, reaches nobody's host."""
+
+_public_addresses = itertools.cycle(
+    [str(address) for network in PUBLIC_NETWORKS for address in ipaddress.ip_network(network).hosts()]
+)
+
+
+def choose_public_address() -> str:
+    """Return the next public address for an instance or an Elastic IP."""
+    return next(_public_addresses)
 
 
 class InterfaceHandler:
@@ -155,7 +168,7 @@ def modify_interface_public_ip_attribute(parameters: Parameters) -> Response:
     interface["_public"] = parse_bool(public)
     instance = ec2._instances.get((interface["Attachment"] or {}).get("InstanceId"))
     if instance:
-        instance["PublicIpAddress"] = ec2._random_ip("54.") if interface["_public"] else ""
+        instance["PublicIpAddress"] = choose_public_address() if interface["_public"] else ""
     response: Response = ec2._xml(200, "ModifyNetworkInterfaceAttributeResponse", "<return>true</return>")
     return response
 

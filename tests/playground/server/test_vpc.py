@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from typing import Any
 
 import pytest
@@ -105,12 +106,13 @@ def test_an_instance_has_a_public_address_if_its_subnet_or_its_interface_says_so
         response = cloud.ec2.describe_instances(InstanceIds=[created["Instance"]])["Reservations"][0]
         return str(response["Instances"][0].get("PublicIpAddress", ""))
 
-    assert get_public_address()
+    assert not ipaddress.ip_address(get_public_address()).is_global, "the guide copies a key to this address"
     for public in (False, True):
         cloud.ec2.modify_network_interface_attribute(
             NetworkInterfaceId=created["Interface"], AssociatePublicIpAddress=public
         )
         assert bool(get_public_address()) == public
+    assert not ipaddress.ip_address(get_public_address()).is_global
     cloud.delete("public")
 
 
