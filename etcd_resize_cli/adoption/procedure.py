@@ -94,6 +94,12 @@ class Adoption:
         )
         if notice := format_outdated_members_notice(stack.outputs):
             changer.echo(notice)
+        if group := stack.parameters.get("ExistingSecurityGroupId", "").strip():
+            changer.echo(
+                f"The hosts in the old security group {group} can still reach the members' ports. Once no client"
+                " depends on that group, close them, and remove the parameter from your files:\n"
+                "  etcd-resize deploy ExistingSecurityGroupId="
+            )
 
     def _require_no_obstacles(self, survey: AdoptionSurvey, outcome: str) -> None:
         """Raise CommandError with all reasons against the adoption, if there are any."""

@@ -15,8 +15,9 @@ from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.late_answers import confirm_late, read_late_refusal
-from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.account.simulated_cluster import NETWORK_PARAMETERS, SimulatedCluster
 from tests.support.account.terminal import Terminal
+from tests.support.checkout.doc_pages import read_commands_inline
 from tests.support.fakes.stacks.stack import FakeMachine, FakeStack
 
 OLD_MEMBERS = {"old-1": "10.9.0.1", "old-2": "10.9.0.2", "old-3": "10.9.0.3"}
@@ -78,6 +79,23 @@ def test_snapshot_and_leadership_come_before_the_first_removal(world: JoinedStac
     lines = [line for line in world.printed if line.startswith(("The snapshot is", "Done: "))]
     assert [line[: len(step)] for line, step in zip(lines, steps, strict=True)] == steps
     assert (world.list_member_names(), world.stack().settings.endpoints) == (OWN_NAMES, ())
+
+
+def test_printed_command_closes_the_ports_for_the_old_security_group(
+    world: JoinedStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(NETWORK_PARAMETERS, "ExistingSecurityGroupId", "sg-0123456789abcdef0")
+    *_, warning, command = world.adopt().splitlines()
+    assert "sg-0123456789abcdef0 can still reach" in warning
+    assert [command.strip()] == read_commands_inline(
+        "docs/guides/migrating.md", "etcd-resize deploy ExistingSecurityGroupId"
+    )
+
+    cluster = SimulatedCluster(world)
+    changes: dict[str, str] = {}
+    cluster.stack.apply_parameters = lambda requested: changes.update(requested) or ""
+    cluster.account.run(command).check_exit_status()
+    assert changes["ExistingSecurityGroupId"] == ""
 
 
 def test_dry_run_and_wrong_answer_change_nothing(world: JoinedStack) -> None:
