@@ -1,4 +1,4 @@
-"""Format tables and ages for the terminal."""
+"""Format tables, ages and sizes for the terminal."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from etcd_resize.model.formats.text import escape_text
 from etcd_resize_cli.terminal import get_terminal_width
 
 COLUMN_GAP = "  "
+KIB = 1024
 AGE_IN_HOURS_THRESHOLD = 2
 """An age of at least this many hours is shown in hours instead of minutes."""
 
@@ -57,8 +58,16 @@ def _group_columns(widths: Sequence[int], limit: int) -> list[list[int]]:
 
 def format_age(seconds: float) -> str:
     """Format a number of seconds as whole minutes or, from two hours on, as whole hours."""
-    return (
-        f"{seconds / 60:.0f} minutes"
-        if seconds < AGE_IN_HOURS_THRESHOLD * 3600
-        else f"{seconds / 3600:.0f} hours"
-    )
+    if seconds < AGE_IN_HOURS_THRESHOLD * 3600:
+        return format_count(round(seconds / 60), "minute")
+    return format_count(round(seconds / 3600), "hour")
+
+
+def format_count(count: int, noun: str) -> str:
+    """Format a number with a noun whose plural ends in s, like ``1 day`` or ``2 days``."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def format_size(size: float) -> str:
+    """Format a number of bytes as whole MiB or, below one MiB, as whole KiB."""
+    return f"{size / KIB:.0f} KiB" if size < KIB * KIB else f"{size / KIB**2:.0f} MiB"

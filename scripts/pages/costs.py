@@ -32,7 +32,7 @@ without the free tier. [A preview](../guides/resizing.md#preview-a-change) estim
 EXCLUDED_COSTS_SECTION = f"""
 The number of stored snapshots follows from `SnapshotRate` and `SnapshotRetentionDays`, plus the \
 {costs.NONCURRENT_VERSION_DAYS} days for which S3 keeps
-an expired snapshot. Their cost grows with the size of the database.
+an expired snapshot. Their cost grows with the size of the database, and is almost nothing for Patroni's 20 MB.
 
 ## What is not included
 
@@ -58,7 +58,7 @@ Together, they cost ${:.2f} a month for {} members, and ${:.2f} for {} members.
 """
 
 
-def estimate_costs(size: int, **parameters: str) -> list[costs.CostItem]:
+def estimate_costs(size: int, database_gb: float = 1, /, **parameters: str) -> list[costs.CostItem]:
     """Return the monthly cost items of a cluster with this size and these parameters."""
     main_template, watch_template = (
         yaml.load((ROOT / name).read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - a SafeLoader
@@ -69,7 +69,7 @@ def estimate_costs(size: int, **parameters: str) -> list[costs.CostItem]:
     }
     values = StackParameters({**defaults, "ClusterSize": str(size), **parameters})
     return [
-        *costs.estimate_member_and_snapshot_costs(values),
+        *costs.estimate_member_and_snapshot_costs(values, database_gb),
         *costs.estimate_monitoring_costs(values, watch_template["Resources"]),
     ]
 

@@ -124,10 +124,12 @@ def get_hourly_price(instance_type: str) -> float | None:
     )
 
 
-def estimate_member_and_snapshot_costs(parameters: StackParameters) -> Iterator[CostItem]:
+def estimate_member_and_snapshot_costs(
+    parameters: StackParameters, database_gb: float = 1
+) -> Iterator[CostItem]:
     """Yield the monthly costs of the instances, volumes, public addresses, snapshots, KMS key and hosted zone.
 
-    Each snapshot is assumed to have 1 GB. Those of a ``cron`` schedule are left out.
+    The snapshots of a ``cron`` schedule are left out.
     """
     size = parameters.size
     instance = parameters.instance_type
@@ -141,32 +143,34 @@ def estimate_member_and_snapshot_costs(parameters: StackParameters) -> Iterator[
 
     limit = compute_max_snapshot_age(parameters.snapshot_rate, 0)
     snapshots_per_day = 86400 * MAX_SNAPSHOT_AGE_INTERVALS / limit if limit else 0
-    yield from estimate_snapshot_costs(parameters, snapshots_per_day)
+    yield from estimate_snapshot_costs(parameters, snapshots_per_day, database_gb)
     if parameters.snapshot_key:
-        yield "requests for SnapshotKeyArn", estimate_snapshot_key_cost(snapshots_per_day)
+        yield "requests for SnapshotKeyArn", estimate_snapshot_key_cost(snapshots_per_day, database_gb)
 
     has_own_zone = parameters.domain != "off" and not parameters.hosted_zone_id
     yield "a KMS key and a hosted zone", KMS_KEY_PRICE * parameters.has_tls + HOSTED_ZONE_PRICE * has_own_zone
 
 
-def estimate_snapshot_costs(parameters: StackParameters, snapshots_per_day: float) -> Iterator[CostItem]:
-    """Yield the monthly costs of storing and uploading this many snapshots of 1 GB a day."""
+def estimate_snapshot_costs(
+    parameters: StackParameters, snapshots_per_day: float, database_gb: float = 1
+) -> Iterator[CostItem]:
+    """Yield the monthly costs of storing and uploading this many snapshots a day."""
     count = (parameters.snapshot_retention_days + NONCURRENT_VERSION_DAYS) * snapshots_per_day
-    yield f"{count:.0f} scheduled snapshots of 1 GB", count * S3_GB_PRICE
+    yield f"{count:.0f} scheduled snapshots of {database_gb:g} GB", count * database_gb * S3_GB_PRICE
     snapshots_per_month = snapshots_per_day * HOURS_PER_MONTH / 24
+    price_per_gb = CROSS_ZONE_PROBABILITY * CROSS_ZONE_GB_PRICE + UPLOAD_REQUESTS_PER_GB * S3_PUT_PRICE
     yield (
         "upload of the snapshots to S3, mostly between zones",
-        snapshots_per_month
-        * (CROSS_ZONE_PROBABILITY * CROSS_ZONE_GB_PRICE + UPLOAD_REQUESTS_PER_GB * S3_PUT_PRICE),
+        snapshots_per_month * database_gb * price_per_gb,
     )
 
 
-def estimate_snapshot_key_cost(snapshots_per_day: float) -> float:
+def estimate_snapshot_key_cost(snapshots_per_day: float, database_gb: float = 1) -> float:
     """Return the monthly cost of the requests with which a stack tests and uses the user's KMS key.
 
-    Each health report uploads one part, and each part of a snapshot of 1 GB needs a request to KMS.
+    Each health report uploads one part, and each part of a snapshot needs a request to KMS.
     """
-    parts = snapshots_per_day * HOURS_PER_MONTH / 24 * UPLOAD_REQUESTS_PER_GB
+    parts = snapshots_per_day * HOURS_PER_MONTH / 24 * database_gb * UPLOAD_REQUESTS_PER_GB
     return MINUTES_PER_MONTH * 2 * (S3_PUT_PRICE + KMS_DECRYPT_PRICE) + parts * KMS_DECRYPT_PRICE
 
 

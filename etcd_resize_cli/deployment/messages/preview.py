@@ -9,12 +9,14 @@ from typing import Any
 from etcd_resize.model.aws.kms_keys import describe_key_changes
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
 from etcd_resize_cli.deployment.messages import costs
+from etcd_resize_cli.formatting import format_size
 from etcd_resize_cli.stack_parameters import StackParameters
 
 ResourceChange = Mapping[str, Any]
 """A ``ResourceChange`` entry in the response of CloudFormation's ``DescribeChangeSet``."""
 MEMBER_LOGICAL_ID_PATTERN = re.compile(r"Member(\d)")
 """The logical ID of a member's nested stack. A change set lists all of these stacks, even the unchanged ones."""
+GIB = 1024**3
 LAYER_TYPE = "AWS::Lambda::LayerVersion"
 LAYER_HASH_PATTERN = re.compile(r"[0-9a-f]{10}$")
 """The end of a layer's logical ID. SAM derives it from the properties, which include the place of the upload."""
@@ -87,12 +89,17 @@ def format_cost_estimate(
         StackParameters(defaults) | parameters for parameters in ([before, after] if before else [after])
     ]
 
+    # Both prices assume the same database, which must fit into both quotas.
+    database_bytes = min(GIB, *(values.quota_bytes or GIB for values in stages))
+    database_gb = database_bytes / GIB
+    database = "1 GB" if database_bytes == GIB else format_size(database_bytes)
+
     totals = []
     omissions = ""
     if any(values.snapshot_rate.startswith("cron") for values in stages):
         # Both prices omit the snapshots, so that they can be compared.
         stages = [values | {"SnapshotRate": "off"} for values in stages]
-        price = sum(dollars for _, dollars in costs.estimate_snapshot_costs(stages[-1], 1))
+        price = sum(dollars for _, dollars in costs.estimate_snapshot_costs(stages[-1], 1, database_gb))
         omissions += f" Scheduled snapshots are not included: add ${price:.2f} for each snapshot per day."
     if any(values.snapshot_copy_bucket for values in stages):
         omissions += " The copies in SnapshotCopyBucket are not included."
@@ -101,13 +108,13 @@ def format_cost_estimate(
         if costs.get_hourly_price(values.instance_type) is None:
             return f"the price of {values.instance_type} is not known here"
         rows = [
-            *costs.estimate_member_and_snapshot_costs(values),
+            *costs.estimate_member_and_snapshot_costs(values, database_gb),
             *costs.estimate_monitoring_costs(values, watch_template["Resources"]),
         ]
         totals.append(f"${sum(dollars for _, dollars in rows):.0f}")
 
     return (
-        f"estimated price of a month, without traffic: {' → '.join(totals)}, for a database of 1 GB"
+        f"estimated price of a month, without traffic: {' → '.join(totals)}, for a database of {database}"
         f" at the prices of us-east-1.{omissions}"
     )
 

@@ -173,7 +173,7 @@ def _format_image_age(member: ReportedMember) -> str:
     """
     days = member.image_days
     newer = member.newer_image
-    age = f"{days:.0f} days" if days is not None else "withdrawn" if newer else "?"
+    age = formatting.format_count(round(days), "day") if days is not None else "withdrawn" if newer else "?"
     return f"{age}, newer exists" if newer else age
 
 
@@ -256,4 +256,4 @@ def describe_resize(before: int, after: int) -> str:
 def _format_database_size(member: ReportedMember) -> str:
     """Format the size of a member's database, with its share of the quota if that is known."""
     share = f", {member.quota_used:.0%}" if member.quota_used else ""
-    return f"{member.db_size / MIB:.0f} MiB{share}" if member.version else "?"
+    return f"{formatting.format_size(member.db_size)}{share}" if member.version else "?"

@@ -163,3 +163,10 @@ def test_price_of_a_cron_schedule_can_be_completed_to_that_of_the_same_rate() ->
     assert "snapshots are not included" in line
     assert before == after
     assert after + 288 * each == pytest.approx(estimate_change(SnapshotRate="rate(5 minutes)")[1][1], abs=3)
+
+
+def test_price_is_for_a_database_that_fits_the_quota() -> None:
+    default_line, (default_price, _) = estimate_change()
+    line, (before, after) = estimate_change(QuotaBackendBytes=str(256 * 1024**2))
+    assert ("database of 1 GB" in default_line, "database of 256 MiB" in line) == (True, True)
+    assert before == after == pytest.approx(default_price - 0.75 * 22, abs=1)
