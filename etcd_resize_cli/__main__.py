@@ -29,7 +29,7 @@ from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
 from etcd_resize_cli.activity import show_activity
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.follow_up import add_global_options
-from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.global_options import DEFAULT_STACK_NAME, GlobalOptions
 from etcd_resize_cli.interruptions import EXPIRED_CREDENTIALS_CODES, print_notes_and_terminate
 from etcd_resize_cli.manual import format_reading_hints
 from etcd_resize_cli.streams import escape_output, filter_output, wrap_output
@@ -264,7 +264,7 @@ def _run_command_and_report_errors(
 
 def _get_stack_name(options: GlobalOptions, origin: str) -> str:
     """Return the name of the chosen stack. Raise CommandError, which names its origin, if it cannot be encoded."""
-    name = "etcd" if options.stack is None else options.stack
+    name = DEFAULT_STACK_NAME if options.stack is None else options.stack
     if not name.isascii():
         raise CommandError(
             f"the name of a stack can have only ASCII letters, digits and hyphens: check {origin}"

@@ -7,6 +7,8 @@ from pathlib import Path
 
 from etcd_resize.model.formats.text import format_command
 
+DEFAULT_STACK_NAME = "etcd"
+
 
 @dataclass(frozen=True)
 class GlobalOptions:

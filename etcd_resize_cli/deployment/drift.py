@@ -18,6 +18,7 @@ from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.assignments import format_assignments
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment import hcl
+from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_parameters
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig import selection, values
@@ -132,7 +133,8 @@ def describe_template_of_parent(stack: Stack) -> str:
 
 
 def print_samconfig_note(stack: Stack, options: GlobalOptions, region: str) -> None:
-    """Print a note to standard error if the samconfig file differs from the stack."""
+    """Print a note to standard error if the samconfig file differs from the stack, or has unknown parameters."""
+    warn_about_unknown_parameters(options, stack.name, region, stack)
     if note := describe_next_sam_deploy(stack, options, region):
         print(note, file=sys.stderr)
 

@@ -65,10 +65,13 @@ def check_characters(values: Mapping[str, str], declarations: Mapping[str, Mappi
         raise CommandError("; ".join(problems))
 
 
-def describe_unknown_name(name: str, names: Iterable[str]) -> str:
-    """Say that there is no parameter of this name, and suggest one of ``names`` if it is similar."""
+def describe_unknown_name(name: str, names: Iterable[str], *, min_similarity: float = 0.6) -> str:
+    """Say that there is no parameter of this name, and suggest the nearest of ``names`` if it is similar enough.
+
+    ``min_similarity`` is between 0, which accepts any name, and 1.
+    """
     by_lowercase = {name.lower(): name for name in names}
-    close_matches = get_close_matches(name.lower(), by_lowercase, n=1)
+    close_matches = get_close_matches(name.lower(), by_lowercase, n=1, cutoff=min_similarity)
     suggestion = f": do you mean {by_lowercase[close_matches[0]]}?" if close_matches else ""
     character = describe_refused_character(name, "[A-Z]")
     cause = f", whose name has {character}" if character and not name.isascii() else ""

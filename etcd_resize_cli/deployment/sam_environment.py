@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
 from etcd_resize.aws import parse_tags
 from etcd_resize.model.aws.stack_status import StackStatus
@@ -30,6 +31,8 @@ from etcd_resize_cli.samconfig.files import OVERRIDES_KEY
 
 STACK_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,51}")
 """The names of new stacks. Lambda allows 64 characters for a function's name, which is the stack's with a suffix."""
+RECOMMENDED_PARAMETERS = {"RestartMembers": "on"}
+"""The values for new stacks that cannot be the template's defaults, because those also apply to existing stacks."""
 
 
 class PrefixRequired(CommandError):
@@ -41,21 +44,40 @@ class PrefixRequired(CommandError):
         self.stack_names = [f"{prefix.removesuffix('-')}-{name}" for prefix in prefixes]
 
 
+@dataclass(frozen=True)
+class ChosenSettings:
+    """The settings of a stack's environment, and the state of the stack for which they were chosen."""
+
+    settings: writer.Settings
+    stack: Stack | None = None
+    """The stack, or None if it has never been created successfully."""
+    has_failed_creation: bool = False
+    """Whether a stack of this name must be deleted before sam can create it."""
+
+
 def choose_settings(
     account: Account,
     name: str,
     chosen: Mapping[str, str],
     tags: Mapping[str, str],
     echo: Callable[[str], None],
-) -> writer.Settings:
+    *,
+    has_list: bool,
+) -> ChosenSettings:
     """Return the settings of a stack's environment. Create the upload bucket of a prefix if it does not exist.
 
     ``chosen`` holds the parameters that the user has set already. Their size and network replace the defaults.
+    ``has_list`` says whether the environment has ``parameter_overrides``, which then need no recommended value.
 
     An existing stack gets only ``ClusterSize``. sam keeps the values of the other parameters, whereas a stale value in
     the file could replace members. Raise CommandError if the service role is missing or outdated.
     """
-    stack = _find_created_stack(account, name, echo)
+    stack = _find_deployed_stack(account, name, echo)
+    has_failed_creation = bool(stack and (not stack.was_created or stack.status == StackStatus.CREATE_FAILED))
+    if has_failed_creation:
+        echo(f"The first deploy of {name} failed. Before sam can create it again, run etcd-resize delete")
+    stack = require_operable(stack) if stack and not has_failed_creation else None
+
     if not (stack or STACK_NAME_PATTERN.fullmatch(name)):
         raise CommandError(
             f"{name!r} cannot be the name of a stack: begin it with a letter, and use at most 52 letters, digits and"
@@ -85,6 +107,8 @@ def choose_settings(
 
         defaults = {"ClusterSize": release_template.get_parameter_defaults()["ClusterSize"], **network}
         parameters = {**{key: chosen.get(key, value) for key, value in defaults.items()}, **role_parameters}
+        if not has_list:
+            parameters |= RECOMMENDED_PARAMETERS
         prefix = role_parameters.get(roles.PREFIX_PARAMETER, "")
 
     settings: writer.Settings = {
@@ -102,7 +126,8 @@ def choose_settings(
         "notification_arns": list(options.get("NotificationARNs", ())),
         OVERRIDES_KEY: values.format_overrides(parameters),
     }
-    return {key: value for key, value in settings.items() if value not in ("", [])}
+    present = {key: value for key, value in settings.items() if value not in ("", [])}
+    return ChosenSettings(present, stack, has_failed_creation)
 
 
 def _describe_invalid_values(chosen: Mapping[str, str]) -> str:
@@ -116,8 +141,8 @@ def _describe_invalid_values(chosen: Mapping[str, str]) -> str:
     return ""
 
 
-def _find_created_stack(account: Account, name: str, echo: Callable[[str], None]) -> Stack | None:
-    """Return the stack, or None if it was never created successfully. Raise CommandError if it allows no update."""
+def _find_deployed_stack(account: Account, name: str, echo: Callable[[str], None]) -> Stack | None:
+    """Return the stack, or None if CloudFormation has none. Raise CommandError if it is not one of the project."""
     stack = find_stack(account, name)
     if stack is None or stack.status == StackStatus.REVIEW_IN_PROGRESS:
         return None
@@ -128,11 +153,7 @@ def _find_created_stack(account: Account, name: str, echo: Callable[[str], None]
         echo(f"Warning: {added}. sam deploy removes them, unless it deploys your edited template.")
     if stack.root_id:
         echo(describe_template_of_parent(stack))
-
-    if stack.was_created and stack.status != StackStatus.CREATE_FAILED:
-        return require_operable(stack)
-    echo(f"The first deploy of {name} failed. Before sam can create it again, run etcd-resize delete")
-    return None
+    return stack
 
 
 def _choose_role(

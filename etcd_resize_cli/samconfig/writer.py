@@ -80,6 +80,11 @@ def require_same_target(environment: Environment, target: Mapping[str, str]) -> 
                 )
 
 
+def has_setting(environment: Environment | None, key: str) -> bool:
+    """Return whether the environment has a setting, which is then kept even if it is empty."""
+    return key in _merge_sections(environment)
+
+
 def select_changes(environment: Environment | None, settings: Settings) -> Settings:
     """Return the settings that the environment lacks, and ``resolve_s3`` if a new bucket requires turning it off."""
     present = _merge_sections(environment)

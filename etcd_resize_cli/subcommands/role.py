@@ -12,11 +12,13 @@ from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
 from etcd_resize_cli.cloud.iam import operator_policies, roles
 from etcd_resize_cli.cloud.iam.role_prefixes import find_prefix_error, list_possible_prefixes
 from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY
 from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.deployment.roles import role_stacks
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.global_options import DEFAULT_STACK_NAME, GlobalOptions
 from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.prompt import announce_risks
 from etcd_resize_cli.subcommands.inputs import read_global_options
@@ -118,10 +120,34 @@ def _deploy_role_and_print_sam_options(
 
     if sys.stdout.isatty():
         echo(
-            f"The service role {role.name} is ready, and etcd-resize finds it automatically. sam needs the following"
-            " options only if its samconfig file does not name the role:"
+            f"The service role {role.name} is ready. You need its options only to run sam without a samconfig file:"
         )
     print(*sam_options)
+
+    # In sam deploy $(etcd-resize role), the next command is already running.
+    is_captured_at_terminal = sys.stderr.isatty() and not sys.stdout.isatty()
+    if not is_captured_at_terminal:
+        echo(f"\n{_describe_next_step(account, name, prefix, read_global_options(arguments))}")
+
+
+def _describe_next_step(account: Account, name: str, prefix: str, options: GlobalOptions) -> str:
+    """Return the command that saves the settings of a stack with this role, or one that checks an existing stack."""
+    stack_name = name if not prefix or name.startswith(prefix) else f"{prefix.removesuffix('-')}-{name}"
+    stack_option = ("--stack", stack_name) if stack_name != DEFAULT_STACK_NAME else ()
+
+    with denials.skip_on_error("check whether the stack exists", warn_if_denied=False):
+        if (stack := find_stack(account, stack_name)) and stack.was_created:
+            command = format_command("etcd-resize", "status", *stack_option)
+            return f"If a command has asked for this role, run it again. Otherwise, check the cluster.\nNext: {command}"
+
+    words = ["etcd-resize", "samconfig", "--save"]
+    if options.config_file:
+        words += ["--config-file", str(options.config_file)]
+    if options.config_env is not None and stack_name == name:
+        words += ["--config-env", options.config_env]
+    elif stack_option:  # The environment default of the shipped file names the default stack.
+        words += ["--config-env", stack_name]
+    return f"Next: {format_command(*words, *stack_option)}"
 
 
 def _announce_default_role(prefixes: list[str], arguments: argparse.Namespace) -> None:

@@ -9,12 +9,18 @@ from functools import partial
 from pathlib import Path
 
 from etcd_resize.model.formats.text import format_command
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.deployment import parameters, release_template, sam_environment
+from etcd_resize_cli.deployment import sam_environment
+from etcd_resize_cli.deployment.unknown_parameters import describe_unknown_parameters
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
 from etcd_resize_cli.samconfig import selection, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment, read_environments
+from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_tag_option, add_vpc_argument
 
@@ -48,14 +54,18 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         target = {"stack_name": name, "region": account.region, "profile": selection.get_profile(options)}
         writer.require_same_target(environment, target)
 
-    _warn_of_unknown_parameters(options)
     chosen = _read_chosen_parameters(environment, arguments.vpc)
+    has_list = writer.has_setting(environment, OVERRIDES_KEY)
     try:
-        settings = sam_environment.choose_settings(account, name, chosen, dict(arguments.tag), echo)
+        choice = sam_environment.choose_settings(
+            account, name, chosen, dict(arguments.tag), echo, has_list=has_list
+        )
     except sam_environment.PrefixRequired as error:
         commands = (_format_command_for_stack(arguments, stack) for stack in error.stack_names)
         raise CommandError("\n  ".join((f"{error}. Choose such a name, for example:", *commands))) from error
 
+    _warn_of_unknown_parameters(options, choice.stack)
+    settings = choice.settings
     if options.profile:
         settings = {"profile": options.profile, **settings}
 
@@ -63,23 +73,71 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         print(writer.render_environment(file, environment_name, settings), end="")
         return 0
 
-    _save_missing_settings(file, environment_name, environment, settings)
+    changes = writer.select_changes(environment, settings)
+    is_incomplete = _save_missing_settings(file, environment_name, environment, settings, changes)
+    saved = read_environments(file)[environment_name]
+    parameters = StackParameters(_read_chosen_parameters(saved, ""))
+
+    if OVERRIDES_KEY in changes and not choice.stack:
+        print(f"\n{_describe_network(account, parameters)}")
+    _advise_on_alarms(file, choice.stack.parameters | parameters if choice.stack else parameters)
     if environment is None and options.config_env is not None:
         selector = format_command(*_list_file_option(options), "--config-env", environment_name)
         print(f"To use this environment, add {selector} to each command of sam and etcd-resize.")
+
+    _print_next_step(options, choice, is_incomplete=is_incomplete)
     return 0
 
 
-def _warn_of_unknown_parameters(options: GlobalOptions) -> None:
+def _describe_network(account: Account, parameters: StackParameters) -> str:
+    """Say which VPC, zones and clients have been chosen for a new stack."""
+    lines = ["The cluster will use this network:", f"  VPC      {parameters.vpc_id}"]
+    if "SubnetIds" in parameters:
+        zones = "unknown"
+        with denials.skip_on_error("name the subnets' zones"):
+            zones = ", ".join(networks.list_zones_of_subnets(account, parameters.subnets))
+        lines.append(f"  zones    {zones}")
+    if cidr := parameters.get("ClientCidr"):
+        lines.append(f"  clients  {cidr}, the VPC's addresses (ClientCidr)")
+    return "\n".join(lines)
+
+
+def _advise_on_alarms(file: Path, parameters: StackParameters) -> None:
+    """Say how to get the alarms, unless they will notify somebody after the next deployment."""
+    if not parameters.sends_alarms:
+        print(
+            f'\nTo get the alarms, add "AlarmEmail=you@example.com" to {OVERRIDES_KEY} in {file}. After the'
+            " deployment, confirm the email that AWS sends."
+        )
+
+
+def _print_next_step(
+    options: GlobalOptions, choice: sam_environment.ChosenSettings, *, is_incomplete: bool
+) -> None:
+    """Print the command that deploys the saved environment, and what the user must do before."""
+    file, name = selection.get_environment_location(options)
+    is_in_clone = Path(MAIN_TEMPLATE_NAME).exists()
+    # sam takes a relative path from the folder of the template.
+    file_option = ("--config-file", str(file.absolute())) if options.config_file or not is_in_clone else ()
+    environment_option = ("--config-env", name) if options.config_env is not None else ()
+    command = f"sam build && {format_command('sam', 'deploy', *file_option, *environment_option)}"
+
+    print()
+    if is_incomplete:
+        print(f"First compare {file} with the warnings above.")
+    if choice.stack:
+        print(f"sam applies the file to {choice.stack.name}, and updates that stack to the clone's release.")
+    if not is_in_clone:
+        print("Run sam in a clone of etcd-resize.")
+    print(f"Next: {'etcd-resize delete' if choice.has_failed_creation else command}")
+
+
+def _warn_of_unknown_parameters(options: GlobalOptions, stack: Stack | None) -> None:
     """Print a warning for each parameter of the environment that the template lacks."""
     with suppress(CommandError):  # A broken file must not prevent printing, and --save reports it.
         if environment := selection.find_environment(options):
-            declared = release_template.get_parameter_types()
-            location = environment.describe_location(OVERRIDES_KEY)
-            for name in environment.parse_overrides():
-                if name not in declared:
-                    reason = parameters.describe_unknown_name(name, declared)
-                    print(f"Warning: sam ignores a part of {location}, because {reason}", file=sys.stderr)
+            for warning in describe_unknown_parameters(environment, stack):
+                print(warning, file=sys.stderr)
 
 
 def _read_chosen_parameters(environment: Environment | None, vpc: str) -> dict[str, str]:
@@ -117,11 +175,16 @@ def _list_file_option(options: GlobalOptions) -> list[str]:
 
 
 def _save_missing_settings(
-    file: Path, name: str, environment: Environment | None, settings: writer.Settings
-) -> None:
-    """Add the settings that an environment lacks to the file, and print the result with its warnings."""
+    file: Path,
+    name: str,
+    environment: Environment | None,
+    settings: writer.Settings,
+    changes: writer.Settings,
+) -> bool:
+    """Save the ``changes``, and print the result with its warnings. Return whether a kept setting is incomplete."""
     warnings = list(writer.describe_kept_settings(environment, settings)) if environment else []
-    if changes := writer.select_changes(environment, settings):
+    is_incomplete = bool(warnings)
+    if changes:
         writer.save_settings(file, name, changes)
         for section, saved in writer.group_by_section(changes).items():
             print(f"Saved in [{name}.{section}.parameters] of {file}: {', '.join(saved)}")
@@ -139,3 +202,4 @@ def _save_missing_settings(
     environments = read_environments(file)
     for warning in (*warnings, *writer.describe_shared_uploads(environments[name], environments.values())):
         print(warning, file=sys.stderr)
+    return is_incomplete

@@ -29,6 +29,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.drift import print_samconfig_note
 from etcd_resize_cli.deployment.messages import failure_report
+from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_parameters
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.output import prefixes, summary, v2_keys
@@ -94,10 +95,14 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     try:
         stack, verdict, failures = _observe_until_healthy(account, name, arguments)
     except ForeignStackError as refusal:
+        warn_about_unknown_parameters(read_global_options(arguments), name, account.region, refusal.stack)
         if arguments.json or refusal.stack.kind != StackKind.OWN_TEMPLATE:
             raise
         _print_status_of_own_template(account, refusal.stack)
         return 1
+    except CommandError:  # A misspelled name can be the reason why the stack was never created.
+        warn_about_unknown_parameters(read_global_options(arguments), name, account.region, None)
+        raise
 
     return _print_report(account, name, arguments, stack, verdict, failures)
 

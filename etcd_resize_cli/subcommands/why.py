@@ -21,6 +21,7 @@ from etcd_resize_cli.cloud.cloudformation.ways_out import describe_disabled_roll
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.messages import failure_report
+from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_parameters
 from etcd_resize_cli.diagnosis.checks.stack_status import FINDINGS_BY_WAY_OUT
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
 from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
@@ -31,10 +32,13 @@ from etcd_resize_cli.subcommands.inputs import read_global_options
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Print the error messages of the stack's last failed operation, and what to do about them."""
+    options = read_global_options(arguments)
     if (stack := find_stack(account, name)) is None:
+        warn_about_unknown_parameters(options, name, account.region, None)
         raise CommandError(describe_missing_stack(account, name))
     with denials.skip_on_error("check whose template the stack has"):
         stack = identify_stack(account, stack)
+    warn_about_unknown_parameters(options, stack.name, account.region, stack)
 
     client = account.client("cloudformation")
     failures = find_last_failures(client, name)
@@ -57,7 +61,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
     ):
         print(bucket_notice)
-    if advice := fetch_advice(account, name, read_global_options(arguments).format_target(), printed=report):
+    if advice := fetch_advice(account, name, options.format_target(), printed=report):
         print(f"\n{advice}")
     return 0
 

@@ -146,8 +146,11 @@ def test_samconfig_wraps_its_message_about_the_saved_settings(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     settings = dict.fromkeys(("stack_name", "region", "role_arn", "capabilities", "s3_prefix"), "etcd")
-    monkeypatch.setattr(sam_environment, "choose_settings", lambda *_: settings)
+    monkeypatch.setattr(
+        sam_environment, "choose_settings", lambda *_, **__: sam_environment.ChosenSettings(settings)
+    )
     monkeypatch.chdir(tmp_path)
+    Path("template.yaml").touch()
     lines = run_on_terminal(lambda: main(["samconfig", "--save", "--region", "eu-west-1"]))
     assert lines[0].startswith("Saved in")
     assert max(map(len, lines)) <= COLUMNS

@@ -111,6 +111,12 @@ def get_or_choose_network_parameters(
     return previous | ({"InstanceType": instance_type} if instance_type else {}), []
 
 
+def list_zones_of_subnets(account: Account, subnets: Sequence[str]) -> list[str]:
+    """Return the sorted names of the availability zones in which these subnets are."""
+    described = account.client("ec2").describe_subnets(SubnetIds=list(subnets))["Subnets"]
+    return sorted({subnet["AvailabilityZone"] for subnet in described})
+
+
 def refuse_vpc_change(current: Mapping[str, str], requested: Mapping[str, str]) -> None:
     """Raise CommandError if the ``requested`` stack parameters have another ``VpcId`` than the ``current`` ones."""
     vpc = current.get("VpcId")

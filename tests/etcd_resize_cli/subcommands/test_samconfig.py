@@ -43,7 +43,7 @@ STACK = Stack(
     {},
     {"RoleARN": "arn:own-role", "Tags": format_tags(TAGS), "NotificationARNs": ["arn:topic"]},
 )
-NEW_PARAMETERS = ["ClusterSize=3", "VpcId=vpc-1", "PermissionsBoundary=arn:boundary"]
+NEW_PARAMETERS = ["ClusterSize=3", "VpcId=vpc-1", "PermissionsBoundary=arn:boundary", "RestartMembers=on"]
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -335,7 +335,11 @@ def test_operator_who_may_not_list_roles_is_told_about_prefixes(
 def test_chosen_size_is_no_missing_setting_but_another_accounts_role_is(run: Run, file: Path) -> None:
     run("--save")
     file.write_text(file.read_text().replace("ClusterSize=3", "ClusterSize=7"))
-    assert run("--save")[1:] == ("The environment default of samconfig.toml lacks no setting.\n", "")
+    _, printed, notes = run("--save")
+    assert (printed.splitlines()[0], notes) == (
+        "The environment default of samconfig.toml lacks no setting.",
+        "",
+    )
     _, printed, notes = run("--save", stack=replace(STACK, options={"RoleARN": "arn:own-role"}))
     assert "lacks no setting" not in printed
     assert "changes ClusterSize from 5 to 7" in notes

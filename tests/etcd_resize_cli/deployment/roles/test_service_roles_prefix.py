@@ -212,7 +212,8 @@ def test_plain_role_beside_a_prefix_role_names_the_command_that_was_meant(
     printed = capsys.readouterr()
     assert printed.out == f"--role-arn {DEFAULT_ROLE}\n"
     assert "reaches the whole account" in printed.err
-    deploy = run_role(monkeypatch, make_account(), *shlex.split(printed.err.splitlines()[-1])[1:])
+    meant = printed.err.partition("You probably meant:\n")[2].splitlines()[0]
+    deploy = run_role(monkeypatch, make_account(), *shlex.split(meant)[1:])
     deploy.assert_called_once_with(ANY, ["UploadBucket=mine"], ANY, {"team": "big data"}, "orders")
     assert "Warning" not in capsys.readouterr().err
 
@@ -236,7 +237,10 @@ def test_plain_role_warns_only_if_it_is_known_to_widen_the_permissions(
     if not has_default:
         account.responses["list_roles"] = ACCESS_DENIED
     run_role(monkeypatch, account, "role", has_default=has_default)
-    assert tuple(capsys.readouterr()) == (f"--role-arn {DEFAULT_ROLE}\n", "")
+    assert tuple(capsys.readouterr()) == (
+        f"--role-arn {DEFAULT_ROLE}\n",
+        "\nNext: etcd-resize samconfig --save\n",
+    )
 
 
 def test_upgrade_steps_update_the_stacks_own_role(monkeypatch: pytest.MonkeyPatch) -> None:
