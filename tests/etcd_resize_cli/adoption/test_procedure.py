@@ -88,7 +88,7 @@ def test_printed_command_closes_the_ports_for_the_old_security_group(
     *_, warning, command = world.adopt().splitlines()
     assert "sg-0123456789abcdef0 can still reach" in warning
     assert [command.strip()] == read_commands_inline(
-        "docs/guides/migrating.md", "etcd-resize deploy ExistingSecurityGroupId"
+        "docs/guides/migrating.md", "etcd-resize deploy ExistingSecurityGroupId="
     )
 
     cluster = SimulatedCluster(world)
