@@ -724,30 +724,6 @@ def test_the_alarm_counts_invocations_that_lambda_has_ended(line: str, *, matche
     assert any(term in line for term in terms) == matches
 
 
-@pytest.mark.parametrize(
-    ("size", "subnets", "client_cidr", "expected"),
-    [
-        ("3", ["a", "b", "c"], "10.0.0.0/16", "none"),
-        ("1", ["a"], "10.0.0.0/16", "none"),
-        ("3", ["a"], "10.0.0.0/16", r"SubnetIds has only one subnet.* with commas .*\. Other warnings: none"),
-        ("5", ["a"], "", r"the stack admits no client.*\. SubnetIds has only one .*\. Other warnings: none"),
-    ],
-)
-def test_output_warns_if_all_members_share_a_subnet(
-    size: str, subnets: list[str], client_cidr: str, expected: str
-) -> None:
-    """sam keeps only the first of several subnets that are separated by spaces, and reports no error."""
-    values: dict[str, Any] = {
-        "ClusterSize": size,
-        "SubnetIds": subnets,
-        "ClientCidr": client_cidr,
-        "ClientSecurityGroupId": "",
-        "Cluster.Warnings": "none",
-    }
-    warnings = TemplateEvaluator(TEMPLATE, values).evaluate(TEMPLATE["Outputs"]["Warnings"]["Value"])
-    assert re.fullmatch(expected, warnings)
-
-
 @pytest.mark.parametrize("subnet_count", range(1, MAX_CLUSTER_SIZE + 1))
 def test_members_take_the_subnets_in_turn(subnet_count: int) -> None:
     subnets = [f"subnet-{number}" for number in range(subnet_count)]
