@@ -44,6 +44,7 @@ from etcd_resize_cli.diagnosis.remedies import missing_grants, outdated_role
 from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy, look_up_runtime_remedy
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.template_replacement import find_replacement_obstacle
+from etcd_resize_cli.diagnosis.waiting_deletion import find_missing_route
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
 
@@ -57,7 +58,7 @@ def observe_stack(
     """Collect the data for diagnosing a stack, and return it with the failures of the stack's last operation.
 
     The list of failures is empty unless the stack's status shows a failure. For a stack without a cluster, the data
-    consist of that status alone. See ``observe_cluster`` for the options.
+    consist of that status, and of what holds up a deletion. See ``observe_cluster`` for the options.
     """
 
     def observe(get_failures: Callable[[], list[StackFailure]] = list) -> Situation:
@@ -71,7 +72,9 @@ def observe_stack(
                 get_failures=get_failures,
             )
             if stack.has_cluster
-            else add_stack_status(Situation(HealthReport()), stack)
+            else add_stack_status(
+                Situation(HealthReport(), missing_route=find_missing_route(account, stack)), stack
+            )
         )
 
     def fetch_failures() -> list[StackFailure]:

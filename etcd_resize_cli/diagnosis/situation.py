@@ -87,6 +87,8 @@ class Situation:
     """The logical IDs of the stack's custom resources whose last update or rollback has failed."""
     is_cluster_deleted: bool = False
     """Whether a failed deletion is known to have deleted the resource ``Cluster`` and all instances."""
+    missing_route: Problem | None = None
+    """The problem that a running deletion has lost the route to S3, which its last snapshot needs."""
     was_denied: bool = False
     """Whether AWS has denied a call in the stack's last operation."""
     is_disowned: bool = False

@@ -52,7 +52,9 @@ FINDINGS_BY_WAY_OUT = {
 def check_stack_status(situation: Situation) -> Iterator[Finding]:
     """Report a status in which the stack accepts no update, and which it does not leave by itself."""
     status = situation.status
-    if status.way_out == WayOut.ROLL_BACK:
+    if situation.missing_route:
+        yield Finding.from_problem(situation.missing_route)
+    elif status.way_out == WayOut.ROLL_BACK:
         problem = describe_disabled_rollback(situation.root_name, is_express=situation.is_express)
         rollback = AwsCommand(("cloudformation", "rollback-stack", "--stack-name", situation.root_name))
         actions = () if situation.is_express else (rollback,)
