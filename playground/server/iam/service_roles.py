@@ -218,8 +218,9 @@ def _list_permissions_for_resource_operation(
         )
     if resource_type == "AWS::KMS::Key" and (key := internals.kms._resolve_key(names["name"])):
         resource = key["Arn"]
-    if resource_type.startswith("Custom::"):
-        resource = names["ServiceToken"]
+    if resource_type.startswith("Custom::") or resource_type == "AWS::SNS::Subscription":
+        # IAM checks these actions on the function or the topic.
+        resource = names.get("ServiceToken") or names["TopicArn"]
     for action in permissions.get(operation, ()):
         yield action, resource, {}
     if operation == "delete":

@@ -89,7 +89,7 @@ def test_stopped_member_causes_an_email_and_is_restarted_unless_that_is_paused(
 
 
 def test_address_is_validated_confirmed_changed_and_removed_under_the_service_role(
-    playground: Playground, new_world: NewWorld, tmp_path: Path
+    playground: Playground, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     (renew,) = read_command_blocks("docs/guides/monitoring.md")["Get a new request"]
     world = new_world(playground, "mails")
@@ -97,8 +97,12 @@ def test_address_is_validated_confirmed_changed_and_removed_under_the_service_ro
     assert not world.exists
 
     world.resize(1)
-    world.update_stack_with_new_service_role(AlarmEmail=MISTYPED_ADDRESS)
     desk, machines = DocShell(world, tmp_path), world.fingerprint_machines()
+    desk.run_commands(["etcd-resize role"])
+    request.addfinalizer(lambda: DocShell(world, tmp_path).run_commands(["etcd-resize role --delete"]))
+    request.addfinalizer(world.delete)
+    desk.use_policy("deploy").run_commands([f"etcd-resize deploy AlarmEmail={MISTYPED_ADDRESS}"])
+    assert (playground.describe_stack(world.stack) or {})["RoleARN"].endswith("/etcd-resize")
     desk.run_commands([f"etcd-resize deploy AlarmEmail={ADDRESS}"])
     assert list_subscribers(playground, world) == {MISTYPED_ADDRESS, ADDRESS}, "a request cannot be withdrawn"
     desk.run_commands(renew)
