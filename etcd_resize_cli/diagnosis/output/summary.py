@@ -207,9 +207,9 @@ def format_unused_safeguards_notice(situation: Situation) -> str:
     restart_settings = [setting for name, setting in RESTART_SETTINGS.items() if name in parameters]
     size = max(situation.report.wanted, len(situation.report.members))
     if restart_settings and not parameters.restarts_members:
-        clauses.append(f"dead members are not restarted (set {restart_settings[0]})")
+        clauses.append(f"dead members stay down (set {restart_settings[0]})")
     elif restart_settings and 0 < size < MIN_SIZE_FOR_RESTARTS:
-        clauses.append(f"dead members are not restarted (that needs {MIN_SIZE_FOR_RESTARTS} members)")
+        clauses.append(f"dead members stay down (automatic restarts need {MIN_SIZE_FOR_RESTARTS} members)")
 
     text = ", and ".join(clauses)
     return f"{text[0].upper()}{text[1:]}." if text else ""

@@ -130,16 +130,16 @@ DEFAULTS = {"AlarmEmail": "", "AlarmTopicArn": "", "RestartMembers": "off", "Hea
     [
         (
             DEFAULTS,
-            "Nobody gets the alarms (set AlarmEmail), and dead members are not restarted (set RestartMembers=on).",
+            "Nobody gets the alarms (set AlarmEmail), and dead members stay down (set RestartMembers=on).",
         ),
-        (DEFAULTS | {"AlarmEmail": ADDRESS}, "Dead members are not restarted (set RestartMembers=on)."),
+        (DEFAULTS | {"AlarmEmail": ADDRESS}, "Dead members stay down (set RestartMembers=on)."),
         (
             DEFAULTS | {"AlarmEmail": ADDRESS, "RestartMembers": "on"},
-            "Dead members are not restarted (that needs 3 members).",
+            "Dead members stay down (automatic restarts need 3 members).",
         ),
         (
             {"AlarmTopicArn": "", "HealAfterMinutes": "0"},
-            "Nobody gets the alarms (set AlarmTopicArn), and dead members are not restarted (set HealAfterMinutes).",
+            "Nobody gets the alarms (set AlarmTopicArn), and dead members stay down (set HealAfterMinutes).",
         ),
     ],
 )
