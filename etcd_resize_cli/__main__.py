@@ -26,7 +26,7 @@ from botocore.exceptions import (
 )
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
-from etcd_resize_cli.activity import show_activity
+from etcd_resize_cli.activity import report_activity, show_activity
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.follow_up import add_global_options
 from etcd_resize_cli.global_options import DEFAULT_STACK_NAME, GlobalOptions
@@ -144,15 +144,13 @@ def main(argv: list[str] | None = None) -> int:
     command_line = sys.argv[1:] if argv is None else argv
     status: object = 1
     try:
-        with wrap_output(includes_stdout=False):
-            arguments = _parse_arguments(command_line or ["--help"])
-        output = SUBCOMMANDS[arguments.command].classify_output(arguments)
         # These filters are installed first, so that they see the text after all other filters have changed it.
-        with (
-            show_activity(is_enabled=not getattr(arguments, "json", False)),
-            wrap_output(includes_stdout=output is Output.MESSAGES),
-            ExitStack() as output_context,
-        ):
+        with show_activity(is_enabled=not _asks_for_json(command_line)), ExitStack() as output_context:
+            with wrap_output(includes_stdout=False), report_activity("starting"):
+                arguments = _parse_arguments(command_line or ["--help"])
+            output = SUBCOMMANDS[arguments.command].classify_output(arguments)
+            output_context.enter_context(wrap_output(includes_stdout=output is Output.MESSAGES))
+
             if arguments.command == "help":
                 return (status := print_topic(arguments.topic))
             if arguments.command == "completion":
@@ -168,6 +166,11 @@ def main(argv: list[str] | None = None) -> int:
         spec = SUBCOMMANDS.get(_extract_command_name(command_line))
         if status and spec and spec.stdout_after_error:
             print(spec.stdout_after_error)
+
+
+def _asks_for_json(command_line: Sequence[str]) -> bool:
+    """Return whether a command line has ``--json`` or its abbreviation. The parser would first load the subcommand."""
+    return any(word.startswith("--j") and "--json".startswith(word) for word in command_line)
 
 
 def _extract_command_name(command_line: Sequence[str]) -> str:

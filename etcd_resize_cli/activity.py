@@ -18,7 +18,7 @@ from etcd_resize_cli.streams import escape_output, filter_output
 from etcd_resize_cli.terminal import CONTROL_SEQUENCE, can_draw_status_line, get_terminal_width
 
 SILENCE_SECONDS = 1.0
-"""How long the terminal stays silent before the line appears. The start of the command takes about as long."""
+"""How long the terminal stays silent before the line appears."""
 REFRESH_SECONDS = 0.2
 DEFAULT_COLUMNS = 80
 
@@ -29,25 +29,27 @@ class _Activities:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._descriptions: dict[object, str] = {}
-        self._last_description = ""
+        self._last_call = ""
 
     def begin(self, key: object, description: str) -> None:
         with self._lock:
             self._descriptions[key] = description
 
-    def end(self, key: object) -> None:
+    def end(self, key: object, *, is_call: bool = False) -> None:
         with self._lock:
-            self._last_description = self._descriptions.pop(key, self._last_description)
+            description = self._descriptions.pop(key, "")
+            if is_call and description:
+                self._last_call = description
 
     def clear(self) -> None:
         with self._lock:
             self._descriptions.clear()
-            self._last_description = ""
+            self._last_call = ""
 
     def describe(self) -> str:
-        """Describe the oldest activity. Between two polls there is none, so describe the last one."""
+        """Describe the oldest activity. Between two polls there is none, so describe the last call to AWS."""
         with self._lock:
-            return next(iter(self._descriptions.values()), self._last_description)
+            return next(iter(self._descriptions.values()), self._last_call)
 
 
 class _StatusLine:
@@ -177,4 +179,4 @@ def _begin_call(event_name: str, **_: object) -> None:
 
 
 def _end_call(**_: object) -> None:
-    _activities.end(threading.get_ident())
+    _activities.end(threading.get_ident(), is_call=True)

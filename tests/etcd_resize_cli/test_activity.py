@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize_cli import __main__ as entry_point
 from etcd_resize_cli import activity
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.activity import hide_activity, report_activity, show_activity
@@ -81,6 +82,26 @@ def test_command_says_what_it_waits_for(stay_busy: StayBusy, command: str, descr
     account.lambda_.functions["etcd-etcd-maintenance"] = lambda _: {"Snapshot": "s3://bucket/a.db"}
     account.before_call = lambda operation, _: operation == "invoke" and stay_busy()
     assert f"\r{description} (" in record_terminal(lambda: account.run_command(command))
+
+
+def test_slow_start_is_named_only_until_it_has_ended(
+    stay_busy: StayBusy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    parse_arguments = entry_point._parse_arguments
+
+    def parse_slowly(command_line: list[str]) -> object:
+        stay_busy()
+        return parse_arguments(command_line)
+
+    def print_slowly(_topic: str) -> None:
+        sys.stdout.write("page\n")
+        stay_busy()
+
+    monkeypatch.setattr(entry_point, "_parse_arguments", parse_slowly)
+    monkeypatch.setattr(entry_point, "print_topic", print_slowly)
+    output = record_terminal(lambda: main(["help"]))
+    assert output.startswith("\rstarting (")
+    assert output.endswith("\rpage\r\n")
 
 
 def test_json_and_pipes_get_no_line(monkeypatch: pytest.MonkeyPatch) -> None:
