@@ -35,7 +35,10 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     options = read_global_options(arguments)
     if (stack := find_stack(account, name)) is None:
         warn_about_unknown_parameters(options, name, account.region, None)
-        raise CommandError(describe_missing_stack(account, name))
+        raise CommandError(
+            f"{describe_missing_stack(account, name)}\nIf sam has refused to create the stack, look its message up in"
+            " docs/reference/errors.md"
+        )
     with denials.skip_on_error("check whose template the stack has"):
         stack = identify_stack(account, stack)
     warn_about_unknown_parameters(options, stack.name, account.region, stack)

@@ -50,7 +50,10 @@ _RENAME_WARNING = (
 AWS_ERROR_ADVICE = (
     Advice(
         ("must have values",),
-        "A new stack needs `VpcId` and `SubnetIds`. Also set `RouteTableIds` and `ClientCidr`.",
+        "With `--parameter-overrides`, `sam` ignores all parameters in samconfig.toml. Put your values into that"
+        " file's `parameter_overrides` instead, and run `sam deploy` without the option. If the file has no such list,"
+        " first run `etcd-resize role` and `etcd-resize samconfig --save`. With other tools, set"
+        " `VpcId`, `SubnetIds`, `RouteTableIds` and `ClientCidr`.",
     ),
     Advice(
         ("already has a route with destination-prefix-list-id",),

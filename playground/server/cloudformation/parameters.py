@@ -17,13 +17,14 @@ def patch_parameter_validation() -> None:
     """Patch ministack to validate stack parameters as CloudFormation does.
 
     Each item of a list parameter is checked against AllowedValues, whereas ministack would compare the whole
-    string. VPCs and subnets that do not exist are rejected. A missing SSM parameter is reported with
-    CloudFormation's message.
+    string. VPCs and subnets that do not exist are rejected. A missing value and a missing SSM parameter are reported
+    with CloudFormation's messages.
     """
     resolve = internals.changesets._resolve_parameters
 
-    def resolve_and_validate(template: Record, *arguments: Any) -> Record:
+    def resolve_and_validate(template: Record, provided: list[Record], *arguments: Any) -> Record:
         declared = template.get("Parameters", {})
+        _check_required_parameters_have_values(declared, provided)
         allowed = {
             name: [str(value) for value in parameter["AllowedValues"]]
             for name, parameter in declared.items()
@@ -38,7 +39,7 @@ def patch_parameter_validation() -> None:
             for name, parameter in declared.items()
         }
         try:
-            resolved: Record = resolve({**template, "Parameters": loosened}, *arguments)
+            resolved: Record = resolve({**template, "Parameters": loosened}, provided, *arguments)
         except ValueError as error:
             if missing := re.search("SSM parameter '([^']+)'.*does not exist", str(error)):
                 message = f"Unable to fetch parameters [{missing[1]}] from parameter store for this account."
@@ -54,6 +55,15 @@ def patch_parameter_validation() -> None:
     for module in (internals.changesets, internals.handlers):
         module._resolve_parameters = resolve_and_validate
     internals.resolve_parameters = resolve_and_validate  # Nested stacks call this.
+
+
+def _check_required_parameters_have_values(declared: Record, provided: list[Record]) -> None:
+    """Raise ValueError with all parameters that have neither a default nor a value."""
+    names = {entry.get("Key") for entry in provided}
+    if missing := [
+        name for name, parameter in declared.items() if "Default" not in parameter and name not in names
+    ]:
+        raise ValueError(f"Parameters: [{', '.join(missing)}] must have values")
 
 
 def _check_vpc_and_subnet_parameters_exist(declared: Record, resolved: Record) -> None:

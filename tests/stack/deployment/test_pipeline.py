@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy
 from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
@@ -106,6 +107,9 @@ def test_status_names_a_missing_boundary_and_samconfig_supplies_it(
         assert "lacks a permission" not in printed
     desk.run_commands(["etcd-resize delete --yes", "etcd-resize samconfig --save"])
     desk.add_playground_parameters()
+
+    refusal = desk.run_commands(["! sam deploy --parameter-overrides ClusterSize=1"])
+    assert "run sam deploy without the option" in look_up_remedy(" ".join(refusal.split())).remedy
     desk.deploy(["sed -i s/ClusterSize=3/ClusterSize=1/ samconfig.toml", "sam deploy"])
 
 
