@@ -24,7 +24,7 @@ SOURCES := etcd_resize_cli functions layers playground tests scripts bench examp
 TEMPLATES := template.yaml member.yaml watch.yaml network.yaml role.yaml prefix-role.yaml $(wildcard examples/*.yaml examples/clients/*.yaml)
 AGENT := functions/etcd_resize/instance/on_instance
 OLDER_PATRONIS := patroni-3.0.2 patroni-4.0.6
-LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks coverage audit proto runtime clients go $(OLDER_PATRONIS))
+LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks coverage audit proto runtime clients cdk go $(OLDER_PATRONIS))
 MACHINES := process
 DEMO := resize
 # Empty here, so that variables of these common names in the environment have no effect.
@@ -150,7 +150,7 @@ help-all: ## list all targets in groups
 
 .PHONY: test-ci
 test-ci: tools .tools/checks/stamp ## run the other scenarios, and one test of each kind that needs root, validators or another etcd, or is slow
-	@-$(MAKE) --keep-going etcd-versions validators terraform actionlint
+	@-$(MAKE) --keep-going etcd-versions validators terraform actionlint cdk-library
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "(ci or extended) and not long"
 
@@ -159,13 +159,13 @@ SPLIT_OPTIONS = $(if $(SHARD),--splitting-algorithm least_duration --group $(sub
 
 .PHONY: test-long
 test-long: tools .tools/coverage/stamp ## run the remaining tests before a release, with more Hypothesis examples; takes SHARD=
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries cdk
 	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "long or hypothesis" --hypothesis-profile=many $(SPLIT_OPTIONS) $(OPTIONS)
 
 .PHONY: test-stack
 test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots Debian for all of them
-	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes vault client-libraries cdk
 	@test $(MACHINES) != container || $(MAKE) rootfs
 	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
 
@@ -382,6 +382,10 @@ actionlint: .tools/actionlint/stamp ## download the linter for GitHub's workflow
 .PHONY: client-libraries
 client-libraries: .tools/clients/stamp .tools/jetcd/stamp .tools/node-etcd3/stamp ## download etcd's client libraries for Python, Java and Node; needs Maven and npm
 
+.PHONY: cdk-library cdk
+cdk-library: .tools/cdk/stamp ## download the AWS CDK's library for Python, which needs Node to run
+cdk: cdk-library .tools/cdk-cli/stamp ## also download the command cdk; needs npm
+
 .PHONY: rootfs trees
 rootfs: .venv/stamp ## build the Debian 12 and 13 root file systems of container machines, once for all checkouts (root)
 	@$(PY) -m playground trees
@@ -394,7 +398,8 @@ trees: rootfs ## an alias of rootfs
 
 .tools/jetcd/stamp: requirements/jetcd/pom.xml requirements/jetcd/jars.sha256
 .tools/node-etcd3/stamp: requirements/node-etcd3/package.json requirements/node-etcd3/package-lock.json
-.tools/jetcd/stamp .tools/node-etcd3/stamp: scripts/tools/client_library.sh
+.tools/cdk-cli/stamp: requirements/cdk-cli/package.json requirements/cdk-cli/package-lock.json
+.tools/jetcd/stamp .tools/node-etcd3/stamp .tools/cdk-cli/stamp: scripts/tools/client_library.sh
 	@sh scripts/tools/client_library.sh $(notdir $(@D))
 
 # The target is not uv itself, because `sam build` may have installed that with a Python that is too new for the tools.
@@ -411,6 +416,7 @@ trees: rootfs ## an alias of rootfs
 .tools/audit/stamp: requirements/audit.txt
 .tools/proto/stamp: requirements/proto.txt
 .tools/clients/stamp: requirements/clients.txt
+.tools/cdk/stamp: requirements/cdk.txt
 $(OLDER_PATRONIS:%=.tools/%/stamp): .tools/%/stamp: requirements/%.txt
 .tools/system/stamp .tools/newest/stamp: requirements/dev.txt
 
@@ -427,7 +433,7 @@ endif
 INTERPRETER = "$$(cat .tools/python)"
 .tools/system/stamp: INTERPRETER = /usr/bin/python3
 
-STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks coverage audit proto clients system newest $(OLDER_PATRONIS))
+STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks coverage audit proto clients cdk system newest $(OLDER_PATRONIS))
 $(STAMPS): requirements/build.txt | .tools/uv/stamp
 	@echo "tools: $(PROGRESS)$(@D), $$(grep -c '^[a-z].*==' $(filter-out %/build.txt %.sh,$^)) packages"
 	@$(INSTALLER) venv --quiet --allow-existing --relocatable --python $(INTERPRETER) $(@D)

@@ -132,6 +132,16 @@ def find_node_modules() -> Path:
     return stamp.with_name("node_modules")
 
 
+def find_cdk_python() -> Path:
+    """Return the path of the Python interpreter that has the AWS CDK's library."""
+    return _require_tool(TOOLS_DIR / "cdk/bin/python", "make cdk-library")
+
+
+def find_cdk() -> Path:
+    """Return the path of the AWS CDK's command."""
+    return _require_tool(TOOLS_DIR / "cdk-cli/node_modules/.bin/cdk", "make cdk")
+
+
 def _require_tool(path: Path, install_command: str = "make tools", mode: int = os.X_OK) -> Path:
     """Return the path of a downloaded tool, or raise ToolMissing if the file is not accessible.
 

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Installs etcd's client library for Java or Node into .tools/jetcd or .tools/node-etcd3, as locked in requirements.
+# Installs etcd's client library for Java or Node, or the command cdk, into .tools, as locked in requirements.
 set -eu
 case ${1:-} in
     jetcd) installer=mvn ;;
-    node-etcd3) installer=npm ;;
-    *) echo "usage: $0 jetcd|node-etcd3" >&2 && exit 2 ;;
+    node-etcd3 | cdk-cli) installer=npm ;;
+    *) echo "usage: $0 jetcd|node-etcd3|cdk-cli" >&2 && exit 2 ;;
 esac
 if ! command -v $installer >/dev/null; then
     echo "tools: .tools/$1 needs $installer on the PATH. See CONTRIBUTING.md." >&2
