@@ -141,6 +141,8 @@ class Inventory:
     rule_audit: RuleAudit = field(default_factory=RuleAudit)
     domain: dns_records.DomainRecords | None = None
     """The DNS records, or None if there are none or they cannot be read. Only the voters show which are right."""
+    parent_name: str = ""
+    """The name of the stack that nests this one, or an empty string for a top-level stack."""
 
     def list_problems(self, status: StackStatus) -> list[Problem]:
         """Return a ``Problem`` for each kind of missing or damaged resource, in the order in which to fix them.
@@ -155,12 +157,7 @@ class Inventory:
             problems.append(self.deleted_image_parameter.problem)
 
         if self.missing_artifacts:
-            text = (
-                "templates or code that were uploaded for this stack are no longer in S3, so a resize, the replacement"
-                " of a dead member or a rollback may fail"
-            )
-            command = REPAIR_COMMAND if status.way_out == WayOut.CONTINUE_ROLLBACK else "etcd-resize deploy"
-            problems.append(Problem("missing", text, "a deploy uploads them again", command))
+            problems.append(self._describe_missing_artifacts(status))
 
         if self.missing:
             problems.append(
@@ -173,6 +170,22 @@ class Inventory:
             )
 
         return problems
+
+    def _describe_missing_artifacts(self, status: StackStatus) -> Problem:
+        """Return the problem of the deleted uploads. A parent needs them at their old URL, whatever ``deploy`` does."""
+        text = (
+            "templates or code that were uploaded for this stack are no longer in S3, so a resize, the replacement"
+            " of a dead member or a rollback may fail"
+        )
+        repair = REPAIR_COMMAND if status.way_out == WayOut.CONTINUE_ROLLBACK else ""
+        if not self.parent_name:
+            return Problem("missing", text, "a deploy uploads them again", repair or "etcd-resize deploy")
+
+        remedy = (
+            f"upload the same release again. If {self.parent_name} nests it by URL, run its upload.sh with the"
+            " bucket of that URL. Otherwise, build and deploy that stack with sam, which uploads them"
+        )
+        return Problem("missing", text, remedy, repair)
 
 
 def format_resource_list(resources: Collection[StackResource]) -> str:
@@ -193,7 +206,9 @@ def take_inventory(account: Account, stack: Stack) -> Inventory:
         inventory = Inventory()
         with denials.skip_on_error(CHECK_PURPOSE):
             inventory = _find_deleted_and_damaged_resources(account, stack)
-    return replace(inventory, deleted_image_parameter=parameter_future.result())
+    return replace(
+        inventory, deleted_image_parameter=parameter_future.result(), parent_name=stack.parent_name
+    )
 
 
 def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inventory:

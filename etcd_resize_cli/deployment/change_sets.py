@@ -511,7 +511,7 @@ class StackChanger:
                 " change until it has finished. etcd-resize status shows what it is waiting for."
             )
         elif status not in {StackStatus.CREATE_COMPLETE, StackStatus.UPDATE_COMPLETE}:
-            raise UpdateError(explain_last_failure(self.account, stack.id, StackStatus.UNKNOWN, stack.kind))
+            raise UpdateError(explain_last_failure(self.account, stack.id, status, stack.kind))
 
     def _describe_pending_protection(self, stack: Stack) -> str:
         """Return the note that the requested termination protection is not set yet, or else an empty string.

@@ -51,7 +51,7 @@ def format_advice_row(advice: Advice) -> str:
     If the remedy mentions ``advice.command``, that command is set in bold.
     """
     patterns = ", ".join(f"`{pattern}`" for pattern in advice.patterns)
-    remedy = advice.remedy
+    remedy = advice.include_deletion_step().remedy
     if advice.command:
         remedy = remedy.replace(f"`{advice.command}`", f"**`{advice.command}`**", 1)
     cells = (cell.replace("|", r"\|") for cell in (patterns, remedy))

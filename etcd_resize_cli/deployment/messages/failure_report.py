@@ -121,8 +121,11 @@ def format_failures(
     kind: StackKind = StackKind.UNKNOWN,
 ) -> str:
     """Format each failure with its time, stack and resource. Add a remedy that suits the ``status`` and ``kind``."""
-    is_partly_deleted = StackStatus(status).way_out in {WayOut.FINISH_DELETION, WayOut.DELETE_AND_RECREATE}
+    stack_status = StackStatus(status)
+    is_partly_deleted = stack_status.way_out in {WayOut.FINISH_DELETION, WayOut.DELETE_AND_RECREATE}
     table = [advice for advice in AWS_ERROR_ADVICE if not (advice.needs_intact_stack and is_partly_deleted)]
+    if stack_status.must_be_deleted or stack_status.is_creation_rolled_back:
+        table = [advice.include_deletion_step() for advice in table]
 
     lines = []
     for failure in failures:

@@ -34,6 +34,12 @@ class Advice:
     """Whether the remedy applies only if no other advice matches."""
     applies_at_runtime: bool = False
     """Whether the remedy also applies outside a deployment, if an invocation of a function fails with this error."""
+    deletion_step: str = ""
+    """The sentences that advise deleting the stack. They follow the remedy only if the stack can only be deleted."""
+
+    def include_deletion_step(self) -> Advice:
+        """Return the advice for a stack whose creation or deletion has failed."""
+        return replace(self, remedy=f"{self.remedy} {self.deletion_step}".strip(), deletion_step="")
 
     def adapt_to_foreign_template(self) -> Advice:
         """Return the advice up to the first sentence whose command would refuse a stack with the user's template."""
@@ -43,6 +49,7 @@ class Advice:
 
 
 _GRANT_LINK = "[get the call allowed](../incidents/missing-permission.md)"
+_UPLOAD_LINK = "[upload the same release again](../guides/deployment-tools.md#upload-the-release)"
 _RENAME_WARNING = (
     "If you have renamed a nested cluster in your template, **restore its logical ID**. With another `Domain`,"
     " CloudFormation would replace the cluster with an empty one."
@@ -84,10 +91,11 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("has a dependent object",),
-        "If a rule of another security group refers to this group, delete that rule. Then run `etcd-resize delete`,"
-        " which also finds the instances that a rollback has left. If that fails, too, AWS may not have deleted the"
-        " functions' network interfaces yet. Wait half an hour, and repeat it. After that, look for interfaces with"
-        " this security group in the EC2 console.",
+        "If a rule of another security group refers to this group, delete that rule. Otherwise, look for"
+        " network interfaces with this group in the EC2 console. Wait half an hour for AWS to delete those of the"
+        " functions.",
+        deletion_step="To finish a failed deletion, run `etcd-resize delete`, which also finds the instances that a"
+        " rollback has left.",
     ),
     Advice(
         ("Fn::Select cannot select nonexistent value",),
@@ -97,8 +105,9 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("HostedZoneNotEmpty", "non-required resource record sets"),
         "The stack's hosted zone still has DNS records. If another stack has set `HostedZoneId` to this zone,"
-        " delete that stack first. Remaining members need their records, so finish a failed deletion with"
-        " `etcd-resize delete`. Delete any other records, except `NS` and `SOA`, in the Route 53 console.",
+        " give that stack another zone first. Remaining members need their records. Delete any other records, except"
+        " `NS` and `SOA`, in the Route 53 console.",
+        deletion_step="To finish a failed deletion, run `etcd-resize delete`.",
     ),
     Advice(
         ("role/etcd-resize…is invalid or cannot be assumed",),
@@ -116,8 +125,11 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("Member must have length less than or equal to 64",),
-        "The stack's name can have 52 characters, or 33 if [your own template](../../examples/README.md) nests"
-        " this stack. Delete the stack, and choose a shorter name.",
+        "The functions' names begin with the name of the cluster's stack, which can have 52 characters. If your own"
+        " template nests the cluster, the parent's name and the cluster's logical ID can have 37 together. Give the"
+        " new cluster a shorter logical ID, in the CDK with `override_logical_id`. **Never change the logical ID of a"
+        " cluster that exists**, because CloudFormation would replace it with an empty one. If the cluster is not"
+        " nested, choose a shorter name for its stack.",
     ),
     Advice(
         (
@@ -125,13 +137,15 @@ AWS_ERROR_ADVICE = (
             "role/etcd-resize…no identity-based policy allows the iam:AttachRolePolicy action",
         ),
         "The service role creates only roles with its permissions boundary, so check whether the stack's parameter"
-        " `PermissionsBoundary` is missing. After a failed first deploy, `etcd-resize deploy` adds it. With `sam`,"
-        " run `etcd-resize delete`, and take the parameters from `etcd-resize samconfig`. If the stack has the"
-        " boundary already, check that its name begins with the role's prefix, and run `etcd-resize role`.",
+        " `PermissionsBoundary` is missing. `etcd-resize deploy` adds it. With `sam`, take the parameters from"
+        " `etcd-resize samconfig`. If the stack has the boundary already, check that its name begins with the role's"
+        " prefix, and run `etcd-resize role`.",
+        deletion_step="After a failed first deploy, `sam` needs `etcd-resize delete` before the next one.",
     ),
     Advice(
         ("S3 error: Access Denied", "Your access has been denied by S3"),
-        "The service role may not read the uploaded templates or code. Upload them to the place that `etcd-resize"
+        "The uploaded templates or code are gone, or the service role may not read them. If they are gone,"
+        f" {_UPLOAD_LINK}. Otherwise, upload them to the place that `etcd-resize"
         " samconfig` prints, or [name your own bucket](security.md#extend-the-service-role) in the role.",
     ),
     Advice(
@@ -208,8 +222,16 @@ AWS_ERROR_ADVICE = (
         " because each member whose subnet changes is replaced.",
     ),
     Advice(
-        ("TemplateURL must reference a valid S3 object",),
-        "An uploaded file was deleted. Deploy the stack again.",
+        (
+            "TemplateURL must reference a valid S3 object",
+            "S3 error: The specified … does not exist",
+            "S3 Error Code: NoSuchKey",
+            "S3 Error Code: NoSuchBucket",
+        ),
+        f"An uploaded template or a function's code is gone, so {_UPLOAD_LINK} before you repeat the change. If your"
+        " own template nests the release by URL, run its `upload.sh` with the bucket of that URL. `sam deploy`"
+        " uploads only what it has built. For a cluster that is not nested, `etcd-resize deploy` uploads the release,"
+        " too. If the rollback has failed, run `etcd-resize repair` before you deploy.",
     ),
     Advice(
         (
@@ -233,11 +255,6 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("NoSuchHostedZone",),
         "`HostedZoneId` is wrong, or somebody has deleted the zone. Run `etcd-resize status`.",
-    ),
-    Advice(
-        ("S3 Error Code: NoSuchKey",),
-        "A function's uploaded code was deleted. If the rollback has failed, run `etcd-resize repair`. Then"
-        " deploy again.",
     ),
     Advice(
         ("'MemorySize' value failed to satisfy constraint",),
@@ -281,8 +298,9 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("is in ROLLBACK_COMPLETE state and can not be updated",),
-        "The first deploy failed. Correct what `etcd-resize why` reports. With sam, then run"
-        " `etcd-resize delete` and `sam deploy`. Without sam, repeat `etcd-resize deploy`.",
+        "The first deploy of the stack in the message failed. Correct what `etcd-resize why` reports for it.",
+        deletion_step="If it is the cluster's own stack, then run `etcd-resize delete` and `sam deploy`. Without sam,"
+        " repeat `etcd-resize deploy`.",
     ),
     Advice(
         ("PendingVerification", "request for accessing resources in this region is being validated"),

@@ -780,7 +780,7 @@ def _plan_voter_removals(
         return (
             Refuse(
                 "no voting member would be left, and the last one is never removed",
-                "delete the stack instead",
+                "keep at least one member",
             ),
         )
 

@@ -86,6 +86,14 @@ def test_uploads_are_restored_before_resources_but_after_a_failed_rollback() -> 
     ]
 
 
+def test_uploads_of_a_nested_stack_are_restored_where_its_parent_expects_them() -> None:
+    nested = replace(ROOT_STACK, root_id=ROOT_STACK.id.replace(f"/{ROOT_STACK.name}/", "/platform/"))
+    inventory = resource_inventory.take_inventory(create_failing_account("404", {}), nested)
+    problem, _ = inventory.list_problems(nested.status)
+    assert "If platform nests it by URL, run its upload.sh" in problem.remedy
+    assert not problem.command
+
+
 def test_interrupted_repair_is_reported() -> None:
     metadata = {REPAIR_METADATA_KEY: {"Template": "https://…", "Resources": {"Watch": STACK_RESOURCE_TYPE}}}
     (problem,) = resource_inventory.take_inventory(

@@ -679,7 +679,7 @@ def test_shrink_checks_quorum_for_each_removal() -> None:
 
 def test_the_last_voter_is_never_removed() -> None:
     assert plan_steps(build_goal(added=1), build_healthy_view(1)) == [
-        "refuse: no voting member would be left, and the last one is never removed: delete the stack instead"
+        "refuse: no voting member would be left, and the last one is never removed: keep at least one member"
     ]
 
 
