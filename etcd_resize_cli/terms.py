@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from etcd_resize.model.records import State
 from etcd_resize.planning.health.assessment import AssessedMember
 
+QUORUM_NEWS = "the cluster works again"
+
 
 @dataclass(frozen=True, order=True)
 class Consequence:
@@ -35,6 +37,8 @@ class Terms:
     """The most that the command may do. It may do less."""
     reasons: Collection[str] = ()
     """The facts that must still hold, each as a clause such as ``the cluster has no quorum``."""
+    news: str = ""
+    """A fact that explains all other differences if the user has not seen it, such as ``QUORUM_NEWS``."""
 
 
 def build_member_consequence(action: str, member: AssessedMember) -> Consequence:
@@ -51,6 +55,8 @@ def compare_terms(shown: Terms, current: Terms) -> list[str]:
 
     differences = [f"it is no longer certain that {reason}" for reason in sorted(lost_reasons)]
     differences += [f"the command would now {consequence}" for consequence in sorted(new_consequences)]
+    if differences and current.news not in {"", shown.news}:
+        return [current.news]
     return differences
 
 

@@ -1,7 +1,8 @@
-"""Ask the data gate in place of the functions of release 0.16 and earlier, which lack it.
+"""Ask the data gate in place of the functions of release 0.17 and earlier.
 
-Those functions discard the data of a silent member as soon as another member answers. The command can ask the gate only
-for their preview, so a member that falls silent later is protected only after an update of the stack.
+Up to release 0.16, the functions discard the data of a silent member as soon as another member answers. Those of 0.17
+do not notice that an abandoned member has returned. The command can ask the gate only for their preview, so a member
+that falls silent later is protected only after an update of the stack.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from etcd_resize.model.recovery.preview import RecoveryPreview, RecoverySource
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.data_gate import DataCopy, KeptData, judge_data
 from etcd_resize.planning.recovery.consent import bind_names_to_instances, build_consent
-from etcd_resize.planning.recovery.data_loss import build_repair_refusal, build_restore_refusal
+from etcd_resize.planning.recovery.data_loss import RESCUE_REMEDY, build_repair_refusal, build_restore_refusal
 from etcd_resize.planning.recovery.plans import SurvivingMembers, mark_unknown_if_unwritable
 from etcd_resize.planning.recovery.stakes import list_member_copies, list_unusable_members
 
@@ -29,7 +30,27 @@ def build_survivors(state: State, statuses: Mapping[MemberInstance, InstanceStat
     by_identity = {
         managed.identity: by_id.get(managed.instance, InstanceStatus()) for managed in state.members
     }
-    return SurvivingMembers(state.members, by_identity, ec2_states)
+    launch_times = {instance.id: instance.launched_at for instance in statuses}
+    return SurvivingMembers(state.members, by_identity, ec2_states, launch_times)
+
+
+def check_returned_members(
+    request: RecoveryRequest, state: State, survivors: SurvivingMembers, source: RecoverySource | None
+) -> None:
+    """Raise Refused if the functions would discard a returned member that they cannot read, or take back."""
+    responding_ids = {managed.instance for managed in survivors.responding_members}
+    copies = [
+        copy if copy.is_out_of_reach else replace(copy, remedy=RESCUE_REMEDY)
+        for copy in list_member_copies(state, survivors, {}, ())
+        if copy.may_have_later_writes and copy.key not in responding_ids
+    ]
+
+    consent = build_consent(bind_names_to_instances(request, state), state)
+    blocking = judge_data(copies, KeptData(), consent).blocking
+    if blocking and request.snapshot:
+        raise build_restore_refusal(blocking, request.failed_restarts)
+    if blocking:
+        raise build_repair_refusal(blocking, source, request.failed_restarts)
 
 
 def check_older_restore(request: RecoveryRequest, state: State, survivors: SurvivingMembers) -> None:
@@ -37,7 +58,7 @@ def check_older_restore(request: RecoveryRequest, state: State, survivors: Survi
     consent = build_consent(bind_names_to_instances(request, state), state)
     judgement = judge_data(_list_unread_members(state, survivors, {}), KeptData(), consent)
     if judgement.blocking:
-        raise build_restore_refusal(judgement.blocking)
+        raise build_restore_refusal(judgement.blocking, request.failed_restarts)
 
 
 def complete_older_repair(
@@ -58,7 +79,7 @@ def complete_older_repair(
     copies = _list_unread_members(state, survivors, unusable)
     judgement = judge_data(copies, KeptData(best.revision if best else 0), build_consent(request, state))
     if judgement.blocking:
-        raise build_repair_refusal(judgement.blocking, best)
+        raise build_repair_refusal(judgement.blocking, best, request.failed_restarts)
 
     is_same_source = sources[:1] == preview.sources[:1]
     return replace(

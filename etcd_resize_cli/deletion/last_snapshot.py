@@ -27,6 +27,7 @@ from etcd_resize.planning.deletion.last_snapshot import DeletionPlan, list_snaps
 from etcd_resize.planning.deletion.stakes import DeletionEvidence, collect_earlier_releases
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
+from etcd_resize.planning.recovery.standing import get_replacing_recovery
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
@@ -177,6 +178,7 @@ def _add_instances_and_snapshots(
         assessment=assess_cluster(health, instances),
         snapshots=tuple(RecoverySource("", uri, _estimate_revision(uri, uris)) for uri in uris),
         earlier_releases=collect_earlier_releases(state) if state else {},
+        replacing_recovery=get_replacing_recovery(state) if state else None,
         saves_without_quorum=evidence.destroys_user_data
         and release >= FIRST_RELEASE_THAT_SAVES_WITHOUT_QUORUM,
     )

@@ -88,28 +88,35 @@ def find_unsaved_instances(
 ) -> list[MemberInstance]:
     """Return the remaining instances whose data the gate does not release."""
     instances = list_remaining_instances(account, stack)
-    copies = _describe_instances(account, stack, instances, attempt) if instances else []
+    if not instances:
+        return []
 
-    blocking = judge_data(copies, KeptData(), consent or Consent()).blocking
-    blocked_ids = {copy.key for copy in blocking}
+    copies, kept = _collect_facts(account, stack, instances, attempt)
+    blocked_ids = {copy.key for copy in judge_data(copies, kept, consent or Consent()).blocking}
     return [instance for instance in instances if instance.id in blocked_ids]
 
 
-def _describe_instances(
+def _collect_facts(
     account: Account, stack: Stack, instances: Iterable[MemberInstance], attempt: Attempt | None
-) -> list[DataCopy]:
-    """Return the facts about the data of these instances. What cannot be read proves nothing."""
-    copies = {instance: DataCopy(instance.id, instance.member) for instance in instances}
+) -> tuple[list[DataCopy], KeptData]:
+    """Return the facts about the data of these instances, and what is kept. What cannot be read proves nothing."""
     state = read_own_state(account, stack)
     if state is None:
-        return list(copies.values())
+        return [DataCopy(instance.id, instance.member) for instance in instances], KeptData()
 
-    # The cluster that the members have left keeps their data, and one that was never created has none.
     has_left_joined_cluster = bool(stack.parameters.existing_endpoints) and not state.members
-    if has_left_joined_cluster or not state.has_data:
-        return [replace(copy, is_saved=True) for copy in copies.values()]
-    if not state.deleting:
-        return list(copies.values())
+    copies = {
+        instance: DataCopy(
+            instance.id,
+            instance.member,
+            is_stopped=instance.is_stopped,
+            is_no_member=has_left_joined_cluster,
+            is_unused_or_shared=not state.has_data,
+        )
+        for instance in instances
+    }
+    if has_left_joined_cluster or not state.deleting:
+        return list(copies.values()), KeptData()
 
     uris: Iterable[str] = ()
     with denials.skip_on_error("find the last snapshot", CommandError):
@@ -117,38 +124,35 @@ def _describe_instances(
     saved_at = find_last_snapshot_time(state, uris)
     diverged = {entry.instance for entry in read_divergences(account, stack) or () if not entry.snapshot}
 
-    return [
-        replace(
-            copy, is_saved=_is_saved(instance, state, saved_at, attempt, is_diverged=instance.id in diverged)
-        )
+    described = [
+        _add_deletion(replace(copy, is_diverged=instance.id in diverged), instance, state, saved_at, attempt)
         for instance, copy in copies.items()
     ]
+    return described, KeptData(is_from_quorum=saved_at is not None, is_permanent=True)
 
 
-def _is_saved(
-    instance: MemberInstance,
-    state: State,
-    saved_at: float | None,
-    attempt: Attempt | None,
-    *,
-    is_diverged: bool,
-) -> bool:
-    """Return whether an accepted deletion has saved the data of an instance, as far as the user expects it to.
+def _add_deletion(
+    copy: DataCopy, instance: MemberInstance, state: State, saved_at: float | None, attempt: Attempt | None
+) -> DataCopy:
+    """Add what an accepted deletion has recorded about an instance.
 
     The user has agreed to lose the writes that follow the snapshots of this run, but not those of an earlier one.
     ``saved_at`` is the time of the last snapshot from a quorum.
     """
     stored = state.deletion_verdict
-    is_covered_by_quorum = saved_at is not None and not is_diverged
 
     if attempt and attempt.earlier_state and attempt.earlier_state.lock.event_id != state.lock.event_id:
         # A preview that has counted on a quorum's snapshot has no verdict of its own here.
         verdict = attempt.verdict if stored is None else stored
-        is_no_member = instance.address not in state.addresses and bool(verdict.releases)
-        return is_covered_by_quorum or is_no_member or verdict.find_release(instance.id) is not None
+        return replace(
+            copy,
+            is_no_member=instance.address not in state.addresses and bool(verdict.releases),
+            current_release=verdict.find_release(instance.id),
+        )
 
-    was_saved = is_covered_by_quorum or (stored is not None and instance.id in stored.list_released(SAVED))
-    return was_saved and saved_at is not None and not may_have_accepted_write(instance, state, since=saved_at)
+    if saved_at is None or may_have_accepted_write(instance, state, since=saved_at):
+        return replace(copy, may_have_later_writes=True)
+    return replace(copy, is_saved=stored is not None and instance.id in stored.list_released(SAVED))
 
 
 def find_last_snapshot_time(state: State, uris: Iterable[str]) -> float | None:

@@ -47,8 +47,13 @@ def permit_automatic_stop(account: Account, instances: Collection[MemberInstance
 def plan_stopping_abandoned_instances(account: Account, situation: Situation) -> Iterator[Repair]:
     """Yield a repair that stops the abandoned instances which are running.
 
-    The repair is not offered while it is known to be futile, unless the cluster does not work either.
+    The repair is not offered while it is known to be futile, unless the cluster does not work either. Nor is it offered
+    while no member belongs to a newer cluster, because the repair may then continue from these very instances.
     """
+    report = situation.report
+    if report.managed and all(member.name in report.abandoned for member in report.managed):
+        return
+
     futile_zones = situation.failed_zones if situation.report.has_quorum else ()
     instances = [
         instance

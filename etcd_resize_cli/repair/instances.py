@@ -19,6 +19,7 @@ from etcd_resize.model.health.report import (
 )
 from etcd_resize.model.instance_status import UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.recovery.request import NO_EFFECT
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.ec2 import instance_power, power_failures
 from etcd_resize_cli.cloud.session.account import Account
@@ -45,6 +46,9 @@ class InstanceControl:
         self._console = console
         self._first_failure_at = math.inf
         """The monotonic time at which EC2 has first refused a call that is worth repeating."""
+        self.restart_results: dict[str, str] = {}
+        """What has become of each instance that this run has tried to start or restart, by its ID. The values are those
+        of ``RecoveryRequest.failed_restarts``, which matter only for the instances that are still down."""
 
     def list_instances(self, managed: Collection[StoredMember] = ()) -> list[MemberInstance]:
         """Return the members' instances, without the terminated ones unless ``managed`` has them."""
@@ -159,6 +163,8 @@ class InstanceControl:
         """Stop or start an instance, and return False if EC2 is unable to. Raise any other error, like a denial."""
         while True:
             code = self._change_power(verb, instance, failed_zones)
+            if may_retry:
+                self.restart_results[instance.id] = code or NO_EFFECT
             if not code:
                 return True
 

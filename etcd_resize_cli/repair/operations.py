@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -24,6 +25,7 @@ from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.health.assessment import (
     Assessment,
     assess_cluster,
+    may_be_passing_silence,
 )
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
@@ -32,6 +34,7 @@ from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.s3 import stored_state
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.outages import RETRY_PAUSE_SECONDS
 from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher, poll_until
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import replacement
@@ -44,7 +47,7 @@ from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair import cluster_repair
-from etcd_resize_cli.repair.instances import InstanceControl
+from etcd_resize_cli.repair.instances import SILENCE_TIMEOUT_SECONDS, InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.messages.progress import show_progress
 from etcd_resize_cli.repair.planned_repairs import Repair
@@ -108,6 +111,17 @@ class StackOperations:
         """Collect everything that ``etcd-resize status`` knows about the cluster."""
         with show_progress(self.console, "examining the cluster"):
             return observation.observe_cluster(self.account, get_cluster_stack(self.account, self.stack.id))
+
+    def observe_cluster_patiently(self) -> Situation:
+        """Observe the cluster, and look again for a while if nothing explains a missing answer or a missing quorum."""
+        deadline = time.monotonic() + SILENCE_TIMEOUT_SECONDS
+        while True:
+            situation = self.observe_cluster()
+            if situation.report.recovering or not may_be_passing_silence(situation.assessment):
+                return situation
+            if time.monotonic() >= deadline:
+                return situation
+            time.sleep(RETRY_PAUSE_SECONDS)
 
     def explain_blocked_replacement(self, lost_members: LostMembers) -> str:
         """Return why a full database or a failed zone keeps these members from being replaced, or an empty string."""

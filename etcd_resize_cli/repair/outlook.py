@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.recovery.consent import RecoveryTerms
 from etcd_resize.model.recovery.preview import RecoveryPreview, RecoverySource
-from etcd_resize_cli.terms import Consequence, Terms
+from etcd_resize_cli.terms import QUORUM_NEWS, Consequence, Terms
 
 
 @dataclass(frozen=True)
@@ -42,6 +42,8 @@ class Outlook:
     @property
     def promises_last_snapshot(self) -> bool:
         """Return whether the last snapshot of a restore would have every acknowledged write."""
+        if self.function_terms and self.function_terms.lost:
+            return False
         return bool(self.preview and self.preview.has_quorum and not self.preview.legacy_members)
 
 
@@ -55,7 +57,7 @@ def describe_terms(shown: Outlook, outlook: Outlook) -> Terms:
             Consequence("discard the unsaved data of", key) for key in outlook.function_terms.lost
         ]
     consequences += [Consequence("discard the newer data of", name) for name in _list_newer_members(outlook)]
-    if _get_revision(outlook) < _get_revision(shown):
+    if not outlook.has_quorum and _get_revision(outlook) < _get_revision(shown):
         consequences.append(Consequence("continue from older data"))
 
     reasons = ["the cluster has a quorum" if outlook.has_quorum else "the cluster has no quorum"]
@@ -65,7 +67,9 @@ def describe_terms(shown: Outlook, outlook: Outlook) -> Terms:
     if _get_history(outlook) == _get_history(shown):
         reasons.append("no other update, repair or restore has run")
 
-    return Terms(consequences, reasons)
+    # A repair can also end without a loss while etcd is down, by undoing or finishing an interrupted recovery.
+    is_working = outlook.function_terms.has_quorum if outlook.function_terms else outlook.has_quorum
+    return Terms(consequences, reasons, QUORUM_NEWS if is_working else "")
 
 
 def _get_revision(outlook: Outlook) -> int:

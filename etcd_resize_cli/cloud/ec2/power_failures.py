@@ -81,6 +81,15 @@ def read(instance: str) -> PowerFailure | None:
     return failure if time.time() - failure.at < EVIDENCE_LIFETIME_SECONDS else None
 
 
+def list_recent_codes() -> dict[str, str]:
+    """Return the code of each recent failure, by instance ID."""
+    try:
+        instances = sorted(file.stem for file in (get_config_root() / FOLDER_NAME).glob("*.json"))
+    except OSError:
+        return {}
+    return {instance: failure.code for instance in instances if (failure := read(instance))}
+
+
 def is_stop_hopeless(instance: MemberInstance, failed_zones: Collection[str]) -> bool:
     """Return whether an instance's zone has failed, or its last stop has."""
     failure = read(instance.id)

@@ -122,6 +122,8 @@ def describe_restore(
             f"An earlier release created {', '.join(preview.legacy_members)}, so the last snapshot"
             f" {early_snapshot_text}. To keep these writes, stop the clients, or run etcd-resize replace --all first."
         )
+    elif preview.terms and preview.terms.lost:
+        yield "The members stop first, so a last snapshot keeps the writes of those whose data can then be read."
     else:
         yield "The members stop first, so a last snapshot keeps each write that they have acknowledged."
 
@@ -159,7 +161,7 @@ def describe_quorum_recovery(
     unusable_members = preview.unusable_members or ()
     yield from (f"  not {_describe_recovery_source(member)}" for member in unusable_members)
     if alternative is None and (best_source.member or not unusable_members):
-        yield "  There is no usable snapshot." if best_source.member else "  No member has its data any more."
+        yield "  There is no usable snapshot." if best_source.member else "  No member can provide the data."
 
     if preview.lease_summary:
         yield from describe_leases(preview.lease_summary, leases)

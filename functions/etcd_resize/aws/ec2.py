@@ -23,7 +23,7 @@ from etcd_resize.aws import (
     translate_aws_errors,
 )
 from etcd_resize.aws.queries import fetch_console_output, is_from_nested_stack, parse_image
-from etcd_resize.errors import RETRY_LATER_REMEDY, Forbidden, NoCapacity, Refused, UnusableSource
+from etcd_resize.errors import RETRY_LATER_REMEDY, Forbidden, NoCapacity, Refused, Unavailable, UnusableSource
 from etcd_resize.model.aws.console import find_failure_line, find_last_line
 from etcd_resize.model.aws.denials import WITHOUT_PROTECTION, DenialHint
 from etcd_resize.model.aws.instances import (
@@ -73,6 +73,8 @@ class Instances:
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
         descriptions = [entry for reservation in response for entry in reservation["Instances"]]
 
+        if not descriptions:  # EC2 is eventually consistent.
+            raise Unavailable(f"EC2 does not list the instance {instance} of {name}", RETRY_LATER_REMEDY)
         if any(map(_is_terminated, descriptions)):
             raise UnusableSource(
                 f"{name} should run on {instance}, which is terminated", format_replacement_remedy([name])

@@ -14,7 +14,7 @@ Reason = Literal["saved", "no-newer", "gone", "damaged", "given-up"]
 SAVED: Final = "saved"
 """A snapshot in the bucket has the data."""
 NO_NEWER: Final = "no-newer"
-"""The data has no write that the kept data lacks."""
+"""The data has no write of a client that the kept data lacks."""
 GONE: Final = "gone"
 """The data no longer exists."""
 DAMAGED: Final = "damaged"

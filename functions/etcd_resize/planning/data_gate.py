@@ -41,6 +41,10 @@ class DataCopy:
     """Whether the data may have writes after ``revision``, for example in a log that etcd has not applied."""
     is_diverged: bool = False
     """Whether the data may belong to another history than the kept data, so that their revisions do not compare."""
+    may_have_later_writes: bool = False
+    """Whether the instance may have accepted writes since ``earlier_release``, or since a quorum's snapshot."""
+    is_revision_pending: bool = False
+    """Whether the instance reports its revision only after its etcd has stopped, as those of release 0.5 do."""
     is_saved: bool = False
     """Whether a snapshot that never expires has this very data."""
     is_gone: bool = False
@@ -48,6 +52,14 @@ class DataCopy:
     is_damaged: bool = False
     is_out_of_reach: bool = False
     """Whether the instance is silent, and EC2 has not stopped it. Only then does ``--abandon`` give up its data."""
+    is_stopped: bool = False
+    """Whether EC2 has stopped the instance."""
+    is_no_member: bool = False
+    """Whether the instance has left its cluster, or has never joined it."""
+    is_unused_or_shared: bool = False
+    """Whether the creation of its cluster has failed, or that cluster goes on with the members of another owner."""
+    current_release: Release | None = None
+    """The verdict that this very operation has reached about the data, in a function or in its preview."""
     earlier_release: Release | None = None
     """The stored verdict of an earlier step about this data, if the instance has received no other data since."""
     problem: str = ""
@@ -74,6 +86,12 @@ class KeptData:
     """Whether a quorum has provided the data. It then covers every member that has not diverged, even a silent one."""
     is_permanent: bool = False
     """Whether the data is in a snapshot that never expires, so that what it covers counts as saved for good."""
+    key: str = ""
+    """The ID of the instance whose own data is kept, or empty if a snapshot is."""
+    is_diverged: bool = False
+    """Whether the data may belong to another history than all other copies."""
+    has_early_snapshot: bool = False
+    """Whether the restore has also saved a quorum's data before the stop, without the writes of the last seconds."""
 
 
 @dataclass(frozen=True)
@@ -103,10 +121,15 @@ class DataJudgement:
 
 
 def judge_data(copies: Iterable[DataCopy], kept: KeptData, consent: Consent) -> DataJudgement:
-    """Return the reason for which each of these copies may be discarded, and the copies for which there is none."""
+    """Return the reason for which each of these copies may be discarded, and the copies for which there is none.
+
+    A copy whose revision is pending is in neither group, because the gate is asked again after the stop.
+    """
     releases = []
     blocking = []
     for copy in copies:
+        if copy.is_revision_pending:
+            continue
         if reason := _find_reason(copy, kept, consent):
             releases.append(Release(copy.key, reason, _get_final_revision(copy)))
         else:
@@ -116,28 +139,53 @@ def judge_data(copies: Iterable[DataCopy], kept: KeptData, consent: Consent) -> 
 
 
 def _find_reason(copy: DataCopy, kept: KeptData, consent: Consent) -> Reason | None:
-    """Return why a copy may be discarded. The user's consent comes last, so that it marks only real losses."""
+    """Return why a copy may be discarded. The user's consent follows the proofs, so that it marks only real losses."""
     if copy.is_gone:
         return GONE
-    is_covered_by_quorum = kept.is_from_quorum and not copy.is_diverged
-    if copy.is_saved or is_covered_by_quorum:
+    if reason := _compare_with_kept_data(copy, kept) or _find_reason_in_copy(copy):
+        return reason
+
+    is_abandoned = copy.is_out_of_reach and copy.key in consent.abandoned
+    if is_abandoned or consent.gives_up_everything or copy.key in consent.given_up:
+        return GIVEN_UP
+
+    # This snapshot lacks the last writes, so it comes last. A later attempt then saves all that it can.
+    return SAVED if kept.has_early_snapshot and not (copy.is_diverged or copy.may_have_later_writes) else None
+
+
+def _compare_with_kept_data(copy: DataCopy, kept: KeptData) -> Reason | None:
+    """Return the reason if the kept data, or a snapshot of its own, has all writes of a copy."""
+    if copy.is_saved:
         return SAVED
-    if not copy.is_diverged and 0 < _get_final_revision(copy) <= kept.revision:
+    if copy.key == kept.key:
+        return NO_NEWER
+    if copy.is_diverged or kept.is_diverged:
+        return None
+
+    if kept.is_from_quorum and not copy.may_have_later_writes:
+        return SAVED
+    if 0 < _get_final_revision(copy) <= kept.revision:
         return SAVED if kept.is_permanent else NO_NEWER
+    return None
+
+
+def _find_reason_in_copy(copy: DataCopy) -> Reason | None:
+    """Return the reason that holds for a copy whatever is kept."""
     if copy.is_damaged:
         return DAMAGED
-
+    if copy.current_release:
+        return copy.current_release.reason
     if copy.earlier_release and _still_holds(copy.earlier_release, copy):
         return copy.earlier_release.reason
 
-    is_abandoned = copy.is_out_of_reach and copy.key in consent.abandoned
-    is_given_up = consent.gives_up_everything or copy.key in consent.given_up
-    return GIVEN_UP if is_given_up or is_abandoned else None
+    # A stopped instance shows that somebody has been at work, so its cluster may be in use after all.
+    is_dispensable = copy.is_unused_or_shared and not copy.is_stopped
+    return NO_NEWER if copy.is_no_member or is_dispensable else None
 
 
 def _still_holds(release: Release, copy: DataCopy) -> bool:
     """Return whether a stored verdict stands. A comparison does not, because the kept data may have been lost since."""
-    has_taken_writes = 0 < release.revision < copy.revision
+    has_taken_writes = copy.may_have_later_writes or 0 < release.revision < copy.revision
     return release.reason != NO_NEWER and not has_taken_writes
 
 
@@ -145,6 +193,6 @@ def _get_final_revision(copy: DataCopy) -> int:
     """Return the highest revision that a copy can have, or 0. A silent instance still has the one that was stored."""
     if copy.is_revision_lower_bound:
         return 0
-    if copy.revision or not copy.earlier_release:
+    if copy.revision or copy.may_have_later_writes or not copy.earlier_release:
         return copy.revision
     return copy.earlier_release.revision

@@ -5,13 +5,17 @@ from __future__ import annotations
 from functools import partial
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.model.instance_status import REPLAY_UNFINISHED
+from etcd_resize.model.instance_status import DATABASE_FILE, REPLAY_UNFINISHED
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery.data_loss import record_failure
 from etcd_resize.planning.recovery.phases import Observation
-from etcd_resize.planning.recovery.survivors import describe_unreadable_database, find_members_with_data
+from etcd_resize.planning.recovery.survivors import (
+    describe_deleted_files,
+    describe_unreadable_database,
+    find_members_with_data,
+)
 from etcd_resize.recovery.preparation import DataPreparation
 
 
@@ -29,7 +33,10 @@ def read_member_sources(
     for managed in survivors.responding_members:
         name = managed.name
         status = survivors.get_instance_status(managed)
-        if name not in members:
+        # Without its log, a member can still provide its database, but it cannot resume after a refusal.
+        if DATABASE_FILE in status.deleted_files or (status.deleted_files and observation.has_quorum):
+            sources[name] = describe_deleted_files(name, has_quorum=observation.has_quorum)
+        elif name not in members:
             if status.stopped and status.joined and not status.revision:
                 sources[name] = describe_unreadable_database(name, status)
         elif status.stopped and status.replay == REPLAY_UNFINISHED:

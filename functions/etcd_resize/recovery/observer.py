@@ -24,9 +24,16 @@ from etcd_resize.errors import (
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
-from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
+from etcd_resize.model.membership import (
+    ClusterView,
+    DesiredMember,
+    build_client_url,
+    compute_quorum_size,
+    parse_host,
+)
 from etcd_resize.model.records import BOOTSTRAPPING, ManagedMember, State
 from etcd_resize.model.recovery.request import RecoveryRequest
+from etcd_resize.planning.recovery.fencing import compute_min_voter_count
 from etcd_resize.planning.recovery.phases import Observation
 from etcd_resize.planning.recovery.plans import (
     SurvivingMembers,
@@ -39,7 +46,7 @@ from etcd_resize.recovery.last_members import read_last_known_members
 from etcd_resize.recovery.preparation import DataPreparation
 
 SILENCE_TIMEOUT_SECONDS = 10.0
-"""How long the agent of a running instance is asked again, before a recovery goes on without it or refuses."""
+"""How long a recovery looks again after a missing answer or a missing quorum, before it goes on or refuses."""
 SILENCE_RETRY_SECONDS = 2.0
 
 logger = logging.getLogger(__name__)
@@ -103,18 +110,57 @@ class RecoveryObserver:
         return replace(observation, pending_start=pending_start)
 
     def _observe(self, state: State) -> Observation:
-        """Read the cluster and its instances. A cluster whose members seem to run is asked twice for its quorum."""
+        """Read the cluster and its instances. A cluster whose members seem to run is asked again for its quorum."""
+        clock = self._stack.services.clock
+        deadline = clock.monotonic() + SILENCE_TIMEOUT_SECONDS
         view = self._read_view_and_check_no_foreign_members(state)
         survivors = self.read_instance_statuses(state)
 
-        statuses = map(survivors.get_instance_status, survivors.responding_members)
-        is_any_running = any(
-            status.joined and not (status.stopped or status.fatal_error) for status in statuses
-        )
-        if view is None and is_any_running:
-            self._stack.services.clock.sleep(SILENCE_RETRY_SECONDS)
+        may_have_quorum = self._may_have_quorum(state, survivors)
+        looks_again = may_have_quorum or (view is None and _is_any_running(survivors))
+        while looks_again and not (view and view.has_quorum):
+            clock.sleep(SILENCE_RETRY_SECONDS)
             view = self._read_view_and_check_no_foreign_members(state)
+            looks_again = may_have_quorum and clock.monotonic() < deadline
         return Observation(view, survivors)
+
+    def _may_have_quorum(self, state: State, survivors: SurvivingMembers) -> bool:
+        """Return whether enough agents answer for a quorum. The silent ones have had their time already."""
+        possible_voters = [
+            managed
+            for managed in survivors.responding_members
+            if not survivors.get_instance_status(managed).stopped
+        ]
+        quorum_size = compute_quorum_size(compute_min_voter_count(state))
+        return _is_any_running(survivors) and len(possible_voters) >= quorum_size
+
+    def read_working_cluster(
+        self, state: State, expected: Collection[DesiredMember], view: ClusterView | None = None
+    ) -> ClusterView:
+        """Return the view of a cluster that works, in which a member serves if it was seen to do so once.
+
+        The cluster is asked again for a while if it is silent, or if it lists an ``expected`` member that does not
+        serve. ``view`` is the first look, if the caller has one.
+        """
+        clock = self._stack.services.clock
+        deadline = clock.monotonic() + SILENCE_TIMEOUT_SECONDS
+        gateway = self._stack.connect_to_endpoints(state.endpoints)
+
+        def is_complete(view: ClusterView) -> bool:
+            listed = (view.find_member_by_url(desired.identity.peer_url) for desired in expected)
+            return view.has_quorum and all(member.health.serving for member in listed if member)
+
+        while not (view and is_complete(view)):
+            try:
+                view = _keep_serving_members(view, gateway.view())
+            except (Refused, Retryable):
+                if view is None and clock.monotonic() >= deadline:
+                    raise
+
+            if view and (is_complete(view) or clock.monotonic() >= deadline):
+                break
+            clock.sleep(SILENCE_RETRY_SECONDS)
+        return view
 
     def read_instance_statuses(self, state: State) -> SurvivingMembers:
         """Return the status of each member's instance, and ask an agent again for a while if it misses a request."""
@@ -166,7 +212,7 @@ class RecoveryObserver:
             instance: "shutting-down" if status.is_shutting_down else status.state
             for instance, status in ec2_statuses.items()
         }
-        return SurvivingMembers(members, statuses, ec2_states)
+        return SurvivingMembers(members, statuses, ec2_states, self._request.launch_times or {})
 
     def _is_terminated(self, instance: str) -> bool:
         """Return whether EC2 is known to have finished terminating an instance. Each instance is looked up once."""
@@ -243,6 +289,21 @@ class RecoveryObserver:
         except (Refused, Retryable) as reason:
             logger.info("%s", reason)
             return None
+
+
+def _is_any_running(survivors: SurvivingMembers) -> bool:
+    statuses = map(survivors.get_instance_status, survivors.responding_members)
+    return any(status.joined and not (status.stopped or status.fatal_error) for status in statuses)
+
+
+def _keep_serving_members(earlier: ClusterView | None, later: ClusterView) -> ClusterView:
+    """Return the later view, with the quorum and the serving members of the earlier one."""
+    if earlier is None:
+        return later
+
+    serving = {member.id: member for member in earlier.members if member.health.serving}
+    members = tuple(serving.get(member.id, member) for member in later.members)
+    return replace(later, members=members, has_quorum=earlier.has_quorum or later.has_quorum)
 
 
 def _is_resumable_cluster(state: State, view: ClusterView) -> bool:

@@ -79,11 +79,12 @@ class RecoveryPreviewer:
     def _build_terms(self, state: State, observation: Observation, verdict: DataVerdict) -> RecoveryTerms:
         """Return what a confirmation of the preview covers."""
         terms = observe_terms(self._stack, self._request, state, observation)
-        # Without a quorum, the revisions can still change, so all that the user has given up may be lost.
+        # Whether a member's data can be read is certain only after the stop, so all that is given up may be lost.
         consent = build_consent(self._request, state)
-        lost = {*consent.given_up, *consent.abandoned}
+        abandoned = set(consent.abandoned)
         if terms.has_quorum:
-            lost &= set(verdict.list_released(GIVEN_UP))
+            abandoned &= set(verdict.list_released(GIVEN_UP))
+        lost = {*consent.given_up, *abandoned}
 
         return replace(
             terms,

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TypedDict
 
 from etcd_resize.model.formats.operation import FunctionOperation
 from etcd_resize.model.formats.serialization import json_keys
 from etcd_resize.model.recovery.consent import GiveUpOffer, RecoveryTerms
 from etcd_resize.model.recovery.preview import LEASES_AUTO, LeaseSummary, RecoveryPreview, RecoverySource
+
+STOPPED_AGAIN = "stopped-again"
+"""EC2 has accepted the start of an instance, and has then undone it."""
+NO_EFFECT = "no-effect"
+"""EC2 has restarted an instance without an error."""
 
 
 class RecoveryReply(TypedDict, total=False):
@@ -24,7 +30,9 @@ class RecoveryReply(TypedDict, total=False):
     Replace: str
     """The members that the command must replace: a comma-separated list of names, "all", or empty."""
     NoData: str
-    """The snapshot with which the command must send another request, because no member has its data any more."""
+    """The snapshot with which the command must send another request, because no member can provide the data."""
+    Returned: str
+    """The answer to ``readmits``: a comma-separated list of names, or empty. Releases up to 0.17 do not send it."""
     Outlook: RecoveryPreview
     """The result of a dry run. Release 0.5 does not send it."""
     Revision: str
@@ -79,3 +87,11 @@ class RecoveryRequest(FunctionOperation[RecoveryReply]):
     """The terms of the preview that the user has confirmed. Releases up to 0.16 do not send them."""
     is_second_look: bool = False
     """Whether this dry run only repeats the observation after a confirmation, and so need not prepare any data."""
+    readmits: bool = False
+    """Whether to only take back the members that have returned while a recovery waits for new instances. A dry run must
+    come first, because releases up to 0.17 ignore this, and would repair the cluster."""
+    launch_times: Mapping[str, float] | None = None
+    """When EC2 has last started each instance, by its ID. It is sent only while a recovery waits for new instances."""
+    failed_restarts: Mapping[str, str] | None = None
+    """The instances that a recent start or restart has not brought back, each with EC2's error code, or with one of
+    ``STOPPED_AGAIN`` and ``NO_EFFECT``."""

@@ -131,15 +131,11 @@ def _judge_deletion(
 
     uploading = {upload.instance for upload in uploads}
     copies = [replace(copy, is_saved=True) if copy.key in uploading else copy for copy in copies]
-    copies += [describe_failed_snapshot(failure) for failure in evidence.failures if not failure.member]
+    copies += [
+        describe_failed_snapshot(evidence, failure) for failure in evidence.failures if not failure.member
+    ]
 
-    consent = Consent()
-    if not evidence.destroys_user_data:
-        # A stopped instance shows that somebody has been at work, so the cluster may be in use after all.
-        stopped = {member.instance.id for member in members if member.instance and member.instance.is_stopped}
-        consent = Consent(given_up={copy.key for copy in copies} - stopped)
-
-    return judge_data(copies, kept, consent)
+    return judge_data(copies, kept, Consent())
 
 
 def _compute_kept_revision(evidence: DeletionEvidence, source: RecoverySource | None) -> int:

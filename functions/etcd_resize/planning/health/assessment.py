@@ -182,6 +182,13 @@ class Assessment:
         return [member for member_id in ids for member in self.members if member.id == member_id]
 
 
+def may_be_passing_silence(assessment: Assessment) -> bool:
+    """Return whether a voter or the quorum is missing without evidence of a cause, as after one missed probe."""
+    if assessment.quorum == Quorum.PRESENT:
+        return any(voter.may_vote and not voter.is_serving for voter in assessment.voters)
+    return assessment.quorum == Quorum.UNKNOWN
+
+
 def assess_cluster(
     report: HealthReport, instances: Collection[MemberInstance] = (), stack_members: Collection[str] = ()
 ) -> Assessment:

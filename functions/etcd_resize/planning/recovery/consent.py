@@ -62,7 +62,7 @@ def check_terms_hold(confirmed: RecoveryTerms, current: RecoveryTerms) -> None:
     elif current.settings_event_id != confirmed.settings_event_id or has_update_begun:
         difference = "a change of the stack has begun"
     elif current.has_quorum and not confirmed.has_quorum:
-        difference = "the cluster has a quorum again"
+        difference = "the cluster works again"
     else:
         return
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from etcd_resize.errors import (
@@ -15,14 +15,18 @@ from etcd_resize.errors import (
     Unreached,
     UnusableSource,
 )
+from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.recovery.consent import DataAtRisk, GiveUpOffer
 from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.model.recovery.request import NO_EFFECT, STOPPED_AGAIN
 from etcd_resize.planning.data_gate import DataCopy
 
 _NEW_MEMBERS_WARNING = (
-    "Give nothing up if the cause would affect new instances, too, because etcd would stay down"
+    "If new instances would have the same problem, etcd stays down even if you give up the data"
 )
+RESCUE_REMEDY = "copy that data first, see docs/incidents/manual-repair.md#rescue-the-data-of-a-member"
+"""The remedy for data that no command can bring back."""
 RESTART_PLACEHOLDER = "<restart>"
 """Stands for one command that restarts all members with the same remedy. Alone, each would wait for a quorum."""
 REPEAT_ADVICE = "Once that call works, run this command again"
@@ -58,9 +62,11 @@ def record_failure(source: RecoverySource, error: EtcdResizeError) -> RecoverySo
     )
 
 
-def build_repair_refusal(blocking: Sequence[DataCopy], source: RecoverySource | None) -> Refused:
+def build_repair_refusal(
+    blocking: Sequence[DataCopy], source: RecoverySource | None, failed_restarts: Mapping[str, str] | None
+) -> Refused:
     """Return the refusal of a repair that would start from ``source``, and so discard data that may be newer."""
-    members = [copy for copy in blocking if copy.member]
+    members = [_note_failed_restart(copy, failed_restarts) for copy in blocking if copy.member]
     if members:
         text = (
             f"the newest data may still be on members that the repair cannot use ({_list_problems(members)})"
@@ -86,8 +92,10 @@ def build_repair_refusal(blocking: Sequence[DataCopy], source: RecoverySource | 
     return DataAtRisk(text, remedy, GiveUpOffer(tuple(copy.name for copy in blocking), purpose))
 
 
-def build_restore_refusal(blocking: Sequence[DataCopy]) -> Refused:
+def build_restore_refusal(blocking: Sequence[DataCopy], failed_restarts: Mapping[str, str] | None) -> Refused:
     """Return the refusal of a restore whose last snapshot would lack the data of these members."""
+    # Unlike a repair, a restore starts no instance.
+    blocking = [_note_failed_restart(copy, failed_restarts, needs_restart=True) for copy in blocking]
     problems = _list_problems(blocking)
     return DataAtRisk(
         f"nothing was restored, because a last snapshot would lack data that may be the newest ({problems})",
@@ -100,6 +108,41 @@ def join_refusals(first: DataAtRisk, second: DataAtRisk) -> DataAtRisk:
     """Return one refusal in place of two, the second of which would follow the offer of the first."""
     offer = replace(second.offer, names=(*first.offer.names, *second.offer.names))
     return DataAtRisk(f"{first}. Besides, {second.problem.text}", second.problem.remedy, offer)
+
+
+def _note_failed_restart(
+    copy: DataCopy, failed_restarts: Mapping[str, str] | None, *, needs_restart: bool = False
+) -> DataCopy:
+    """Replace the advice to restart a member by what must change first, if its restart has just failed."""
+    code = (failed_restarts or {}).get(copy.key)
+    if code is None or RESTART_PLACEHOLDER not in copy.remedy:
+        return copy
+
+    if code == INSUFFICIENT_CAPACITY_CODE:
+        failure = "EC2 had no capacity to start it"
+        words = (
+            "aws",
+            "ec2",
+            "modify-instance-attribute",
+            "--instance-id",
+            copy.key,
+            "--instance-type",
+            "TYPE",
+        )
+        remedy = f"wait for capacity, or give it another instance type with {format_command(*words)}"
+    elif code == STOPPED_AGAIN:
+        failure = "EC2 has undone its start"
+        remedy = "remove the cause that EC2 gives for that, such as a key of its volume that you may not use"
+    elif code == NO_EFFECT:
+        failure = "a restart has not helped"
+        remedy = "check these instances' console output, and their security group for the ports 2378 to 2380"
+    else:
+        failure = f"EC2 could not restart it: {code}"
+        remedy = "wait until EC2 can stop and start instances in that availability zone again"
+
+    if needs_restart:
+        remedy += f", and then run {RESTART_PLACEHOLDER}"
+    return replace(copy, problem=f"{copy.problem}, and {failure}", remedy=remedy)
 
 
 def _list_problems(members: Iterable[DataCopy]) -> str:
@@ -120,4 +163,5 @@ def _join_remedies(copies: Iterable[DataCopy]) -> str:
         remedy.replace(RESTART_PLACEHOLDER, format_command("etcd-resize", "restart", *names))
         for remedy, names in names_by_remedy.items()
     )
-    return f"{'; '.join(remedies)}. Then run this command again"
+    text = "; ".join(remedies)
+    return text if RESCUE_REMEDY in names_by_remedy else f"{text}. Then run this command again"

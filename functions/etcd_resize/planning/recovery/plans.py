@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
@@ -46,6 +46,8 @@ class SurvivingMembers:
     statuses: Mapping[Identity, InstanceStatus]
     ec2_states: Mapping[str, str]
     """The EC2 state of each instance whose agent does not report ``READY``, by instance ID."""
+    launch_times: Mapping[str, float] = field(default_factory=dict)
+    """When EC2 has last started each instance, by instance ID, as far as the command has told."""
 
     def get_instance_status(self, managed: ManagedMember) -> InstanceStatus:
         """Return the status that the member's instance has reported."""
@@ -69,8 +71,8 @@ class SurvivingMembers:
         ec2_states = {
             instance: state for instance, state in self.ec2_states.items() if instance not in instances
         }
-        return SurvivingMembers(
-            self.members, {**self.statuses, **later.statuses}, {**ec2_states, **later.ec2_states}
+        return replace(
+            self, statuses={**self.statuses, **later.statuses}, ec2_states={**ec2_states, **later.ec2_states}
         )
 
     @property
