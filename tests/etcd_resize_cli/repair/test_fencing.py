@@ -335,7 +335,7 @@ def test_foreign_instances_at_the_addresses_of_voters_count_but_get_no_tag_and_n
     )
     if abandon:
         refusal = account.run("etcd-resize repair").error
-        assert re.search(r"two clusters.*you have stopped i-copy2.*--abandon etcd-2,etcd-3$", refusal)
+        assert re.search(r"you have stopped i-copy2.*two clusters.*--abandon etcd-2,etcd-3$", refusal)
     assert (
         "The stack never stops i-copy2"
         in account.run(" --abandon ".join(("etcd-resize repair", *abandon))).output

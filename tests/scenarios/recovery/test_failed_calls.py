@@ -221,7 +221,7 @@ def test_refusal_warns_that_a_loss_does_not_help_if_no_member_can_be_asked(
     world: SimulatedStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fail_calls(monkeypatch, world.instances, "verify_member_instance")
-    assert re.search("Give nothing up.*--give-up etcd-4,etcd-5", read_refusal(repair, world))
+    assert re.search("etcd stays down even if.*--give-up etcd-4,etcd-5", read_refusal(repair, world))
 
 
 def test_silent_member_is_not_passed_over_while_an_outage_of_ec2_prevents_its_restart(

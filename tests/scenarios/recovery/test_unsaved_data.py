@@ -18,6 +18,8 @@ from etcd_resize.model.records import BOOTSTRAPPING, JOINING, STOPPING
 from etcd_resize.planning.changes import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize.planning.recovery import phases
 from etcd_resize.planning.rules import choose_snapshot_source
+from etcd_resize_cli.repair.instances import SILENCE_TIMEOUT_SECONDS
+from tests.support.account.advice import find_offer
 from tests.support.account.services import build_error
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.durations import Durations
@@ -41,13 +43,6 @@ def run(world: SweptStack, line: str) -> Terminal:
 
 def format_restore(world: SweptStack) -> str:
     return f"etcd-resize restore {world.bucket.snapshots[0]}"
-
-
-def find_offer(terminal: Terminal) -> str:
-    """Return the command with which a refusal ends."""
-    match = re.search(r", run (etcd-resize [^,]*--(give-up|abandon) .*)$", terminal.error)
-    assert match, terminal.output
-    return match[1]
 
 
 def get_served_writes(world: SweptStack) -> frozenset[float]:
@@ -235,7 +230,7 @@ def test_undeclared_outage_of_a_zone_needs_two_commands_and_one_minute_of_retrie
 
     account.run(command)
     assert len(get_served_writes(world)) == 3
-    assert world.state.recovery.started_at - began_at < 3 * 60
+    assert world.state.recovery.started_at - began_at < 3 * 60 + SILENCE_TIMEOUT_SECONDS
 
 
 def test_abandoning_gives_up_no_instance_that_ec2_can_stop() -> None:
@@ -361,7 +356,7 @@ def test_offer_for_a_partition_also_names_the_member_that_cannot_start() -> None
     world.mishaps.add(Mishap.NO_CAPACITY, get_instance(world, 3))
 
     refusal = run(world, "etcd-resize repair")
-    assert find_restart(refusal) == "etcd-resize restart etcd-3"
+    assert f"modify-instance-attribute --instance-id {get_instance(world, 3)}" in refusal.error
     assert find_offer(refusal) == "etcd-resize repair --give-up etcd-2,etcd-3"
 
     began_at = world.clock.now

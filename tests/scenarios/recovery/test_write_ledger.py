@@ -147,11 +147,12 @@ def test_destruction_excuses_only_the_loss_of_the_last_copy(
 
 def test_disks_that_await_their_replacement_keep_nothing(world: SimulatedStack, ledger: WriteLedger) -> None:
     addresses = tuple(host.machine.identity.address for host in world.hosts.values())
-    change_state(
-        world, recovery=replace(world.state.recovery, phase=REPLACING, abandoned_addresses=addresses)
-    )
-
+    recovery = replace(world.state.recovery, phase=REPLACING, abandoned_addresses=addresses)
+    change_state(world, recovery=replace(recovery, started_at=world.clock.now))
     assert len(ledger.find_lost_writes()) == 1
+
+    world.write()  # The old cluster has returned.
+    assert not ledger.find_lost_writes()
 
 
 @pytest.mark.parametrize(("arguments", "lost_count"), [("repair", 2), ("restore s3://other/old.db", 1)])

@@ -139,7 +139,7 @@ def test_terminated_single_member_recovers_from_the_newest_snapshot(
         terminate_members(world, [1])
         assert_repair_does_not_pass_over_unreadable_snapshot(world, desk, newest)
         printed = desk.run_commands(repair_commands, answers="lone\n")
-        assert "No member has its data any more" in printed
+        assert "No member can provide the data" in printed
         assert read_test_keys(world) == {b"kept"}
         desk.run_commands(["etcd-resize resize 3"])
         assert (world.status, read_test_keys(world)) == ("UPDATE_COMPLETE", {b"kept"})

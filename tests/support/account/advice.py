@@ -19,6 +19,13 @@ REPEATED_COMMAND_PATTERN = re.compile(r"^(.+) was run at [\d:]+, and has not cha
 """Matches what takes the place of ``Next:`` if the user must run a command again."""
 
 
+def find_offer(terminal: Terminal) -> str:
+    """Return the command with which a refusal ends."""
+    match = re.search(r", run (etcd-resize [^,]*--(give-up|abandon) .*)$", terminal.error)
+    assert match, terminal.output
+    return match[1]
+
+
 def run_status(account: FakeAccount) -> tuple[Terminal, ClusterVerdict]:
     """Run ``status``, and also return the verdict that it has printed, so that a test need not parse its sentences."""
     verdicts: list[ClusterVerdict] = []

@@ -13,6 +13,8 @@ from tests.support.account.fake_account import FakeAccount
 
 PROMPT_PREFIX = "late-answer."
 """The operation of a question begins with this, and ends with the name of a change of the world."""
+FOLLOW_UP_PREFIX = "follow-up."
+"""The operation that stands for what the user does after a refusal begins with this."""
 _TARGET_PATTERN = re.compile(r"(?<=Z-)r\d+|\betcd-\d\b|\bi-[0-9a-f]{8,}|\b[a-z-]+\.json")
 """Matches the revision in a snapshot's name, a member, an instance, or a stored record."""
 

@@ -38,6 +38,18 @@ EXEMPTIONS: tuple[Exemption, ...] = (
         "The sweep repeats a failed restore even if etcd is back. The run without an error has no quorum to interrupt.",
     ),
     Exemption(
+        "^(repair|restore)-failed-zone",
+        "offer-then-cured-members",
+        "there are two clusters",
+        "The user has accepted two clusters with --abandon. The health function ends the old one within a minute.",
+    ),
+    Exemption(
+        "^restore-hidden-members",
+        r"follow-up\.remedy",
+        "a failed command is advised again",
+        "The refusal first names the security group, which is the cause. The restart is only for members that hang.",
+    ),
+    Exemption(
         "^healing-stopped-member",
         r"instances\.start\(|unanswered .*write_member_outages",
         "further step: (begin a replacement|remove etcd-2|terminate etcd-2)",

@@ -1,4 +1,4 @@
-"""Change the world while a command waits for the user's answer."""
+"""Change the world while a command waits for the user's answer, or between two commands."""
 
 from __future__ import annotations
 
@@ -84,13 +84,18 @@ def _list_newest_instances(operation: Operation) -> dict[str, Host]:
 
 
 def _fill_newest_disks(operation: Operation) -> None:
-    for host in _list_newest_instances(operation).values():
-        host.is_disk_full = True
+    hosts = _list_newest_instances(operation).values()
+    with operation.ledger.excuse_destruction():  # A deleted database file ends with its etcd.
+        for host in hosts:
+            host.is_disk_full = True
+        operation.world.synchronize()
 
 
 def _stop_newest_instances(operation: Operation) -> None:
-    for instance in _list_newest_instances(operation):
-        operation.world.set_power(instance, is_powered=False)
+    instances = _list_newest_instances(operation)
+    with operation.ledger.excuse_destruction():
+        for instance in instances:
+            operation.world.set_power(instance, is_powered=False)
 
 
 def _terminate_newest_instances(operation: Operation) -> None:
@@ -100,6 +105,7 @@ def _terminate_newest_instances(operation: Operation) -> None:
             operation.world.destroy(instance)
 
 
+NO_CHANGE = WorldChange("no-change", lambda _: None)
 WORLD_CHANGES = (
     WorldChange("new-snapshot", _take_snapshot, is_harmless=True),
     WorldChange("cured-members", _cure_members),

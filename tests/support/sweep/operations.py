@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from tests.support.account.advice import MAX_ADVISED_COMMANDS, find_advice
 from tests.support.account.terminal import Terminal
@@ -75,11 +75,11 @@ class Operation:
 
         for change in WORLD_CHANGES:
             if self.interceptor.record_call(f"{PROMPT_PREFIX}{change.name}", ()):
+                self.transcript.append(f"While the next command waits for an answer: {change.name}")
                 self._change_world(change)
         return "etcd"
 
     def _change_world(self, change: WorldChange) -> None:
-        self.transcript.append(f"While the next command waits for an answer: {change.name}")
         self.world_change = change
         is_answer_outdated = bool(change.apply(self))
         self.world.synchronize()
@@ -89,6 +89,15 @@ class Operation:
         self._is_answer_outdated = is_answer_outdated
         if is_answer_outdated:
             self.world.begin_recording()
+
+    def change_world_between_commands(self, change: WorldChange) -> None:
+        """Change the world while no command runs."""
+        self.transcript.append(f"Before the next command: {change.name}")
+        self.world_change = replace(
+            change, is_harmless=False
+        )  # The user goes another way than in the first run.
+        change.apply(self)
+        self.world.synchronize()
 
     def check_writes(self) -> None:
         """Record a violation if an acknowledged write is neither served nor saved."""

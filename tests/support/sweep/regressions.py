@@ -25,6 +25,11 @@ REGRESSIONS = (
     ("repair-two-survivors", _strike_once(r"^silent-agent\(etcd-4\)(?! while joining)(?!.*health)")),
     # One failed start discarded the newest survivor.
     ("repair-stopped-survivor", _strike_once(r"^(no-capacity|futile-start)")),
+    # A plain repair terminated an abandoned cluster that had returned.
+    ("repair-returned-member", WITHOUT_ERROR),
+    ("repair-failed-only-zone", _strike_once(r"^follow-up\.offer-then-cured-members")),
+    # A refusal advised a restart that is refused.
+    ("repair-before-bootstrap-stopped-old-members", _strike_once(r"^follow-up\.(remedy|no-change-then)")),
     # A restore and a deletion terminated intact data without a last snapshot.
     ("restore-stopped-instances", WITHOUT_ERROR),
     ("restore-hidden-members", WITHOUT_ERROR),

@@ -21,14 +21,16 @@ from etcd_resize.aws import heartbeat
 from etcd_resize_cli.repair.messages import progress
 from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.speedups import poll_rarely, speed_up_fake_stacks
-from tests.support.sweep.calls import PROMPT_PREFIX, OutsideCall, find_call_site
+from tests.support.sweep.calls import FOLLOW_UP_PREFIX, PROMPT_PREFIX, OutsideCall, find_call_site
 from tests.support.sweep.faults import Duration, ErrorKind, Fault
+from tests.support.sweep.follow_ups import follow_refusal
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.outcomes import compare_disruptions, compare_results
 
 CASE_TIMEOUT_SECONDS = 300
 """The time after which a case counts as endless."""
 MISHAPS = frozenset(Mishap)
+USER_PREFIXES = (PROMPT_PREFIX, FOLLOW_UP_PREFIX)
 
 
 @dataclass(frozen=True)
@@ -47,7 +49,7 @@ class Selection:
         generator = random.Random(f"{self.seed} {world.name} {call}")  # noqa: S311 - The choice is no secret.
         if generator.random() >= self.fraction or not re.search(self.call_pattern, str(call)):
             return ()
-        if call.operation in MISHAPS or call.operation.startswith(PROMPT_PREFIX):
+        if call.operation in MISHAPS or call.operation.startswith(USER_PREFIXES):
             return [None]
         if not world.fails_aws_calls:
             return ()
@@ -55,7 +57,7 @@ class Selection:
 
     def choose_durations(self, call: OutsideCall) -> list[Duration]:
         """Return how long a call fails. The world changes during only one question."""
-        return [Duration.ONCE] if call.operation.startswith(PROMPT_PREFIX) else list(self.durations)
+        return [Duration.ONCE] if call.operation.startswith(USER_PREFIXES) else list(self.durations)
 
 
 @dataclass(frozen=True)
@@ -163,6 +165,8 @@ class _ForkingRun:
         with self._operation.replace_edges():
             try:
                 self._operation.attempt()
+                if not (self._fault or self._operation.is_finished):
+                    follow_refusal(self._operation)
             except BaseException as error:
                 if not self._fault:
                     raise

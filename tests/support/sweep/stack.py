@@ -14,8 +14,11 @@ from etcd_resize.model.membership import Health, Member
 from etcd_resize.model.recovery.snapshot_names import is_permanent
 from playground.client.account import DeploymentResult
 from tests.support.account.damaged_cluster import DamagedCluster
+from tests.support.account.services.stacks import StackRecord
 from tests.support.fakes.recovery.simulated_recovery import Host, SimulatedStack
 from tests.support.fakes.recovery.tracking_bucket import TrackingBucket
+from tests.support.fakes.services.route53 import OWN_ZONE_ID
+from tests.support.fakes.stacks.cloudformation import get_entry_name
 from tests.support.fakes.stacks.named_stack import NamedStack
 
 SPLIT_CLUSTER_ID = 0xBAD
@@ -126,6 +129,21 @@ class SweptCluster(DamagedCluster):
             self.stack.set_status("UPDATE_ROLLBACK_IN_PROGRESS")
             self.stack.set_resource_status("Cluster", "UPDATE_FAILED", str(error))
             self.stack.set_status("UPDATE_ROLLBACK_FAILED")
+
+    def _build_outputs(self) -> dict[str, str]:
+        """Add the outputs without which the command does not look at the DNS records."""
+        return super()._build_outputs() | {
+            "HostedZoneId": OWN_ZONE_ID,
+            "Domain": self.world.settings["Domain"],
+        }
+
+    def _add_member_stack(self, entry: str) -> StackRecord:
+        stack = super()._add_member_stack(entry)
+        stack.parameters["Colour"] = marker = self.world.markers.get(entry, "blue")
+        stack.outputs["Names"] = (
+            f"{OWN_ZONE_ID}/{self.world.settings['Domain']}/{get_entry_name(entry)}-{marker}"
+        )
+        return stack
 
     def _copy_snapshot(self, source_key: str, target_key: str) -> None:
         super()._copy_snapshot(source_key, target_key)

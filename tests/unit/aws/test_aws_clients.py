@@ -24,7 +24,7 @@ from etcd_resize.aws.apis import LambdaFunction, Secrets, Stacks
 from etcd_resize.aws.bucket import Bucket, StateStore
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.compatibility import takeover
-from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unreached
+from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unavailable, Unreached
 from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescription
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.formats.serialization import from_dict, to_dict
@@ -411,6 +411,12 @@ def test_instance_of_the_stack_itself_is_confirmed_by_its_tag(instances: Instanc
     instances.verify_member_instance(DESIRED_MEMBER, STACK_ID)
 
 
+def test_empty_listing_is_no_evidence_about_an_instance(instances: Instances, ec2: Stubber) -> None:
+    ec2.add_response("describe_instances", {"Reservations": []})
+    with pytest.raises(Unavailable, match="does not list the instance"):
+        instances.verify_member_instance(DESIRED_MEMBER, STACK_ID)
+
+
 def test_member_stacks_are_found_by_instance_tags(instances: Instances, ec2: Stubber) -> None:
     events = [
         *build_describe_response("10.0.0.5", build_nested_stack_id(1))["Reservations"],
@@ -438,7 +444,6 @@ def test_member_stacks_are_found_by_instance_tags(instances: Instances, ec2: Stu
             build_describe_response("10.0.0.5", build_nested_stack_id(1).replace("000000000000:", "111111111111:")),
             "did not create that instance",
         ),
-        ({"Reservations": []}, "EC2 shows another address"),
     ],
 )  # fmt: skip
 def test_instance_with_other_address_or_stack_is_not_confirmed(

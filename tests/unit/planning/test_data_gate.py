@@ -39,6 +39,35 @@ def test_only_evidence_releases_data(copy: DataCopy, reason: str | None) -> None
     assert find_reason(copy) == reason
 
 
+GIVEN_UP_EARLIER = replace(SILENT, earlier_release=Release("i-1", GIVEN_UP, 90))
+
+
+@pytest.mark.parametrize(
+    ("copy", "kept", "reason"),
+    [
+        (replace(GIVEN_UP_EARLIER, may_have_later_writes=True), KEPT, None),
+        (replace(GIVEN_UP_EARLIER, may_have_later_writes=True, revision=100), KEPT, NO_NEWER),
+        (replace(SILENT, may_have_later_writes=True), FROM_QUORUM, None),
+        (replace(SILENT, is_diverged=True, is_revision_lower_bound=True), KeptData(100, key="i-1"), NO_NEWER),
+        (replace(SILENT, revision=99), KeptData(100, key="i-2", is_diverged=True), None),
+        (SILENT, KeptData(has_early_snapshot=True), SAVED),
+        (replace(SILENT, is_diverged=True), KeptData(has_early_snapshot=True), None),
+        (replace(SILENT, may_have_later_writes=True), KeptData(has_early_snapshot=True), None),
+        (replace(SILENT, is_no_member=True, is_stopped=True), KeptData(), NO_NEWER),
+        (replace(SILENT, is_unused_or_shared=True), KeptData(), NO_NEWER),
+        (replace(SILENT, is_unused_or_shared=True, is_stopped=True), KeptData(), None),
+        (replace(SILENT, current_release=Release("i-1", NO_NEWER)), KeptData(), NO_NEWER),
+    ],
+)
+def test_named_facts_decide(copy: DataCopy, kept: KeptData, reason: str | None) -> None:
+    assert find_reason(copy, kept) == reason
+
+
+def test_pending_revision_is_neither_released_nor_refused() -> None:
+    judgement = judge_data([replace(SILENT, is_revision_pending=True)], KEPT, NO_CONSENT)
+    assert (judgement.verdict.releases, judgement.blocking) == ((), ())
+
+
 def test_unknown_revision_is_not_older_than_nothing() -> None:
     assert find_reason(SILENT, KeptData()) is None
 

@@ -15,6 +15,8 @@ from typing import Any
 from etcd_resize.errors import Retryable
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.instance_status import (
+    DATABASE_FILE,
+    REPLAY_FAILED,
     STAGING_FAILED,
     STAGING_READY,
     STAGING_RUNNING,
@@ -76,6 +78,10 @@ class Host:
     """Whether a full disk keeps etcd down, and makes the agent's answers unintelligible."""
     is_in_failed_zone: bool = False
     """Whether EC2 can neither start nor stop the instance."""
+    has_deleted_database: bool = False
+    """Whether etcd works with a deleted database file, so that its data ends with its process."""
+    is_in_crash_loop: bool = False
+    """Whether etcd panics at each start, without a sign of damaged data."""
     failed_restore: bool = False
     restarted_at: float = float("-inf")
     free_bytes: int | None = None
@@ -96,13 +102,29 @@ class Host:
         """Give the instance an agent that can stage a snapshot, and room for that."""
         self.staging, self.free_bytes = self.staging or StagingResult(), 20 * 1024**3
 
+    def drop_deleted_database(self) -> None:
+        """Lose the data of a deleted file once etcd no longer has it open."""
+        if self.has_deleted_database and not self.has_etcd_process:
+            self.database = Database(self.database.cluster_id, is_damaged=True)
+            self.machine.revision = 0
+            self.has_deleted_database = False
+
+    def add_faults_to_status(self, status: InstanceStatus) -> InstanceStatus:
+        """Return what the agent reports about deleted files and a crash loop."""
+        if self.has_deleted_database:
+            return replace(status, deleted_files=(DATABASE_FILE,))
+        if self.is_in_crash_loop:
+            replay = REPLAY_FAILED if status.stopped else None
+            return replace(status, replay=replay, restarts=9, fatal_error="panic: index out of range")
+        return status
+
     @property
     def runs_etcd(self) -> bool:
         return self.has_etcd_process and not (self.machine.loads_until or self.machine.is_frozen)
 
     @property
     def has_etcd_process(self) -> bool:
-        is_broken = self.has_crashed or self.is_disk_full or self.database.is_damaged
+        is_broken = self.has_crashed or self.is_disk_full or self.is_in_crash_loop or self.database.is_damaged
         return self.is_powered and not (is_broken or self.machine.stopped)
 
 
@@ -242,6 +264,8 @@ class SimulatedStack(FakeStack):
             for instance, host in self.hosts.items()
             if host.is_powered and not host.is_firewalled
         }
+        for host in self.hosts.values():
+            host.drop_deleted_database()
         for host_with_start in self.hosts.values():
             if host_with_start.machine.is_activating and not host_with_start.has_etcd_process:
                 host_with_start.machine.cancel_start()
@@ -321,6 +345,7 @@ class SimulatedStack(FakeStack):
         for host in self.hosts.values():
             identity = host.machine.identity
             if identity in statuses and host.is_powered and not host.is_firewalled:
+                statuses[identity] = host.add_faults_to_status(statuses[identity])
                 if host.staging:
                     is_staging = self.clock.now < host.stages_until
                     staging = (
@@ -378,7 +403,7 @@ class SimulatedStack(FakeStack):
 
     def _handle_join_command(self, machine: FakeMachine, text: str) -> None:
         host = next(host for host in self.hosts.values() if host.machine is machine)
-        host.failed_restore = False
+        host.failed_restore = host.is_in_crash_loop = False
         if "STATE=new" not in text:
             super()._handle_join_command(machine, text)
             host.database, host.has_crashed, machine.has_data = Database(), False, False

@@ -132,7 +132,10 @@ class WriteLedger:
             return True
 
         recovery = world.state.recovery
-        is_superseded = recovery.phase == REPLACING or host.database.cluster_id != world.etcd.cluster_id
+        is_awaiting_replacement = recovery.phase == REPLACING and not any(
+            write > recovery.started_at for write in host.database.writes
+        )
+        is_superseded = is_awaiting_replacement or host.database.cluster_id != world.etcd.cluster_id
         return is_superseded and host.machine.identity.address in recovery.abandoned_addresses
 
     def _is_snapshot_kept(self, name: str, database: Database) -> bool:

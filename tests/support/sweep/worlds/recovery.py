@@ -71,6 +71,9 @@ WORLDS = (
     _define_repair("hidden-members", situations.hide_members, holds_back=True),
     _define_repair("partition", situations.partition_members, holds_back=True),
     _define_repair("failed-zone", situations.lose_zone_of_majority, holds_back=True),
+    _define_repair(
+        "failed-only-zone", situations.lose_zone_of_only_member, holds_back=True, fails_aws_calls=False
+    ),
     _define_repair("disabled-key", situations.disable_key_of_newest_snapshot, holds_back=True),
     _define_repair("interrupted", situations.interrupt_recovery),
     _define_repair("stopped-first-member", situations.stop_first_member_of_recovery, fails_aws_calls=False),
@@ -104,6 +107,16 @@ WORLDS = (
         ),
         fails_aws_calls=False,
     ),
+    _define_repair("returned-member", situations.return_abandoned_cluster),
+    _define_repair(
+        "returned-cluster",
+        partial(situations.return_abandoned_cluster, 3, is_fenced=False),
+        fails_aws_calls=False,
+    ),
+    _define_repair(
+        "abandoned-cluster", situations.abandon_whole_cluster, holds_back=True, fails_aws_calls=False
+    ),
+    _define_repair("crash-loop", situations.crash_all_members, holds_back=True, fails_aws_calls=False),
     _define_repair("split-member", situations.split_member_off, holds_back=True),
     _define_restore("disabled-key", situations.disable_snapshot_key, holds_back=True),
     _define_restore("healthy", _enable_staging),
@@ -112,6 +125,11 @@ WORLDS = (
     _define_restore("stopped-instances", situations.stop_all_instances, holds_back=True),
     _define_restore("hidden-members", situations.hide_members, holds_back=True),
     _define_restore("given-up-cluster", situations.hide_members, _GIVE_UP_ALL, fails_aws_calls=False),
+    _define_restore("deleted-database", partial(situations.delete_database_files, 1, 1), holds_back=True),
+    _define_restore("crash-loop", situations.crash_all_members, holds_back=True, fails_aws_calls=False),
+    _define_restore(
+        "returned-member", situations.return_abandoned_cluster, holds_back=True, fails_aws_calls=False
+    ),
     _define_restore("damaged-snapshot", _damage_oldest_snapshot, holds_back=True),
     _define_restore("failed-zone", situations.lose_zone_of_majority, holds_back=True),
 )

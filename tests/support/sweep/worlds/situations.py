@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.model.records import BOOTSTRAPPING, JOINING
+from etcd_resize.model.records import BOOTSTRAPPING, JOINING, REPLACING
 from etcd_resize.model.recovery.preview import LeaseSummary
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from tests.support.account.damaged_cluster import DamagedCluster
@@ -108,6 +108,13 @@ def lose_zone_of_majority() -> SweptStack:
     )
 
 
+def lose_zone_of_only_member() -> SweptStack:
+    """Put a single member into a zone in which EC2 can neither stop nor replace it."""
+    return break_hosts(
+        create_healthy_stack(1), 1, is_in_failed_zone=True, is_firewalled=True, has_crashed=True
+    )
+
+
 def disable_key_of_newest_snapshot() -> SweptStack:
     """Leave only snapshots, the newest of which cannot be decrypted."""
     world, key = leave_only_snapshots(), "arn:aws:kms:us-east-1:000000000000:key/disabled"
@@ -204,6 +211,38 @@ def stop_all_instances() -> SweptStack:
 def fill_disks(*numbers: int) -> SweptStack:
     """Keep these members down with their data, until somebody frees their disks."""
     return break_hosts(create_healthy_stack(), *numbers, is_disk_full=True)
+
+
+def abandon_whole_cluster(size: int = 1) -> SweptStack:
+    """Leave a repair that waits for new instances, because all members are in a failed zone."""
+    numbers = range(1, size + 1)
+    world = break_hosts(
+        create_healthy_stack(size), *numbers, is_in_failed_zone=True, is_firewalled=True, has_crashed=True
+    )
+    names = ",".join(f"etcd-{number}" for number in numbers)
+    DamagedCluster(world).account.run(f"etcd-resize repair --abandon {names} --yes")
+    assert world.state.recovery.phase == REPLACING
+    return world
+
+
+def return_abandoned_cluster(size: int = 1, *, is_fenced: bool = True) -> SweptStack:
+    """Let the zone of an abandoned cluster return, and a client write. The health function may then stop it."""
+    numbers = range(1, size + 1)
+    world = abandon_whole_cluster(size)
+    world.clock.sleep(600)
+    break_hosts(world, *numbers, is_in_failed_zone=False, is_firewalled=False, has_crashed=False)
+    assert world.write()
+    return stop_instances(world, *numbers) if is_fenced else world
+
+
+def delete_database_files(size: int, *numbers: int) -> SweptStack:
+    """Delete the database files of these members, which keep serving."""
+    return break_hosts(create_healthy_stack(size), *numbers, has_deleted_database=True)
+
+
+def crash_all_members() -> SweptStack:
+    """Let every etcd panic at its start."""
+    return break_hosts(create_healthy_stack(), 1, 2, 3, is_in_crash_loop=True)
 
 
 def reboot_survivor() -> SweptStack:

@@ -1,0 +1,246 @@
+"""Test that a member which returns before a recovery has started its new cluster keeps its data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.records import REPLACING, State
+from etcd_resize.model.recovery.request import RecoveryRequest
+from etcd_resize.planning.recovery import stakes
+from etcd_resize.recovery import procedure, sources
+from tests.support.account.advice import find_offer
+from tests.support.account.terminal import Terminal
+from tests.support.fakes.builders import events
+from tests.support.fakes.recovery.mishaps import Mishap
+from tests.support.fakes.recovery.recovery_steps import get_host, get_instance, recover_without_replacements
+from tests.support.sweep.stack import SweptCluster, SweptStack
+from tests.support.sweep.worlds import situations
+
+
+def run(world: SweptStack, line: str) -> Terminal:
+    return SweptCluster(world).account.run(line)
+
+
+def get_served_writes(world: SweptStack) -> frozenset[float]:
+    database = world.read_database()
+    assert database, "the cluster has no quorum"
+    return database.writes
+
+
+def edit_state(world: SweptStack, edit: Callable[[State], State]) -> None:
+    state, version = world.bucket.states[events.STATE_PREFIX]
+    world.bucket.states[events.STATE_PREFIX] = edit(state), version
+
+
+def edit_recovery(world: SweptStack, **fields: object) -> None:
+    edit_state(world, lambda state: replace(state, recovery=replace(state.recovery, **fields)))
+
+
+def give_up_all_members_without_replacing_them() -> SweptStack:
+    world = situations.fill_disks(1, 2, 3)
+    assert recover_without_replacements(world, ["etcd-1", "etcd-2", "etcd-3"]).is_whole_cluster
+    return world
+
+
+@pytest.mark.parametrize("is_fenced", [False, True])
+@pytest.mark.parametrize("size", [1, 3])
+def test_plain_repair_continues_from_the_returned_members(size: int, *, is_fenced: bool) -> None:
+    world = situations.return_abandoned_cluster(size, is_fenced=is_fenced)
+    writes = world.collect_kept_writes()
+    instances = set(world.hosts)
+
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+    assert set(world.hosts) == instances
+    assert not check_cluster_health(world.stack()).problems
+
+
+def test_return_is_recorded_before_the_instance_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = situations.return_abandoned_cluster()
+    states = []
+    set_power = world.set_power
+
+    def record_state(instance: str, *, is_powered: bool) -> None:
+        states.append(world.state)
+        set_power(instance, is_powered=is_powered)
+
+    monkeypatch.setattr(world, "set_power", record_state)
+    run(world, "etcd-resize repair").check_exit_status()
+
+    (state,) = states
+    assert state.recovery.unfinished
+    assert not state.checkpoint.can_resume
+
+
+def test_stopped_member_with_newer_data_comes_back_beside_a_running_one() -> None:
+    world = situations.stop_instances(situations.return_abandoned_cluster(3, is_fenced=False), 1)
+    assert world.write()
+    situations.stop_instances(world, 2, 3)
+    world.set_power(get_instance(world, 1), is_powered=True)
+    writes = world.collect_kept_writes()
+
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
+def test_repeated_abandoning_does_not_close_the_way_back() -> None:
+    world = situations.abandon_whole_cluster()
+    writes = world.collect_kept_writes()
+    run(world, "etcd-resize repair --abandon etcd-1")
+    assert (world.state.recovery.number, world.state.recovery.phase) == (2, REPLACING)
+
+    situations.break_hosts(world, 1, is_in_failed_zone=False, is_firewalled=False)
+    situations.stop_instances(world, 1)
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
+def test_silent_abandoned_member_leaves_the_way_through_an_update_open() -> None:
+    world = situations.abandon_whole_cluster()
+
+    refusal = run(world, "etcd-resize repair")
+
+    assert "wait until its instance answers" in refusal.error
+    assert world.state.restarts_on_new_instances
+
+
+def test_first_recovery_of_release_0_17_proves_the_way_back() -> None:
+    world = situations.return_abandoned_cluster()
+    edit_recovery(world, fallback_instances=None)
+    writes = world.collect_kept_writes()
+
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
+DOUBTS = {
+    "a first member was chosen": lambda world: edit_state(
+        world, lambda state: replace(state, bootstrap_member="etcd-1@10.0.0.99/i-0000000000000abcd")
+    ),
+    "an earlier recovery has left it behind": lambda world: edit_recovery(world, fallback_instances=()),
+    "the record does not tell": lambda world: edit_recovery(world, number=2, fallback_instances=None),
+}
+
+
+@pytest.mark.parametrize("doubt", DOUBTS)
+def test_instance_is_kept_and_not_started_if_a_newer_cluster_may_have_run(doubt: str) -> None:
+    world = situations.return_abandoned_cluster()
+    DOUBTS[doubt](world)
+    host = get_host(world, 1)
+
+    refusal = run(world, "etcd-resize repair --yes")
+
+    assert "rescue-the-data-of-a-member" in refusal.error
+    assert "run this command again" not in refusal.error
+    assert list(world.hosts.values()) == [host]
+    assert not host.is_powered
+
+
+def test_instance_that_an_earlier_recovery_has_left_behind_is_no_fallback() -> None:
+    world = situations.fill_disks(1, 2)
+    recover_without_replacements(world, ["etcd-1", "etcd-2"])
+    world.take_snapshot()
+    situations.break_hosts(world, 3, is_disk_full=True)
+
+    assert recover_without_replacements(world, ["etcd-3"]).is_whole_cluster
+
+    assert world.state.recovery.fallback_instances == (get_instance(world, 3),)
+
+
+def test_running_update_keeps_its_lock_and_the_instance_stays_stopped() -> None:
+    world = situations.return_abandoned_cluster()
+    cluster = SweptCluster(world)
+    world.stacks.stack = replace(world.stacks.stack, status=StackStatus.UPDATE_IN_PROGRESS)
+    state = world.state
+
+    refusal = cluster.account.run("etcd-resize repair --yes")
+
+    assert "an update of the stack" in refusal.error
+    assert world.state == state
+    assert not get_host(world, 1).is_powered
+
+
+def test_returned_member_that_cannot_start_can_be_given_up() -> None:
+    world = situations.return_abandoned_cluster()
+    world.mishaps.add(Mishap.NO_CAPACITY, get_instance(world, 1))
+
+    offer = find_offer(run(world, "etcd-resize repair"))
+
+    assert offer == "etcd-resize repair --give-up etcd-1"
+    run(world, offer).check_exit_status()
+    assert len(get_served_writes(world)) == 2
+
+
+def test_given_up_members_stay_given_up_and_are_not_said_to_lack_data() -> None:
+    world = give_up_all_members_without_replacing_them()
+
+    terminal = run(world, "etcd-resize repair")
+
+    terminal.check_exit_status()
+    assert "Writes that only etcd-1, etcd-2, etcd-3 had are lost" in terminal.output
+    assert "No member" not in terminal.output
+
+
+def test_given_up_members_that_were_started_and_stopped_again_keep_their_writes() -> None:
+    world = situations.break_hosts(give_up_all_members_without_replacing_them(), 1, 2, 3, is_disk_full=False)
+    world.clock.sleep(600)
+    for instance in world.hosts:
+        world.set_power(instance, is_powered=True)
+    assert world.write()
+    writes = situations.stop_instances(world, 1, 2, 3).collect_kept_writes()
+
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
+def test_restore_advises_the_repair_that_brings_the_returned_member_back() -> None:
+    world = situations.return_abandoned_cluster()
+    writes = world.collect_kept_writes()
+    restore = f"etcd-resize restore {world.bucket.snapshots[0]}"
+
+    assert "bring it back with etcd-resize repair" in run(world, restore).error
+    run(world, "etcd-resize repair").check_exit_status()
+    run(world, restore).check_exit_status()
+
+    assert writes <= world.collect_kept_writes()
+
+
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_deletion_does_not_discard_the_writes_of_a_returned_member(*, is_fenced: bool) -> None:
+    world = situations.return_abandoned_cluster(is_fenced=is_fenced)
+    writes = world.collect_kept_writes()
+
+    run(world, "etcd-resize delete --yes")
+
+    assert writes <= world.collect_kept_writes()
+
+
+def test_command_keeps_the_instance_if_the_functions_do_not_notice_its_return(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = situations.return_abandoned_cluster()
+    serve_request = procedure._serve_request
+
+    def serve_as_release_0_17(services: object, request: RecoveryRequest, deadline: float) -> object:
+        with monkeypatch.context() as patch:
+            patch.setattr(stakes, "list_returned_members", lambda *_: [])
+            patch.setattr(sources, "list_fallback_instances", lambda *_: ())
+            return serve_request(services, replace(request, readmits=False), deadline)
+
+    monkeypatch.setattr(procedure, "_serve_request", serve_as_release_0_17)
+    instances = set(world.hosts)
+
+    refusal = run(world, "etcd-resize repair --yes")
+
+    assert "rescue-the-data-of-a-member" in refusal.error
+    assert set(world.hosts) == instances
