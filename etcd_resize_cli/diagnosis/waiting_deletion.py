@@ -5,13 +5,14 @@ If one template has both the VPC and the cluster, CloudFormation may delete the 
 
 from __future__ import annotations
 
+from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import Problem
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
-from etcd_resize_cli.cloud.resource_inventory import list_resources
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.diagnosis.progress import select_pending_events
 from etcd_resize_cli.diagnosis.zones.placement import Layout
 from etcd_resize_cli.diagnosis.zones.survey import try_describe_layout
 
@@ -30,10 +31,8 @@ def find_missing_route(account: Account, stack: Stack) -> Problem | None:
 def _is_deleting_cluster(account: Account, stack: Stack) -> bool:
     """Return whether CloudFormation is known to wait for the resource that takes the last snapshot."""
     with denials.skip_on_error("check what the deletion is waiting for"):
-        return any(
-            resource.type == CLUSTER_RESOURCE_TYPE and resource.status == "DELETE_IN_PROGRESS"
-            for resource in list_resources(account, stack.id)
-        )
+        pending = select_pending_events(iter_stack_events(account.client("cloudformation"), stack.id))
+        return any(event["ResourceType"] == CLUSTER_RESOURCE_TYPE for event in pending)
     return False
 
 

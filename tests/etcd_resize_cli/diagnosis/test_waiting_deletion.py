@@ -21,7 +21,6 @@ def begin_deletion(
     """Add a stack that is being deleted, whose subnets have only the main route table with these routes."""
     stack = add_cluster(account)
     stack.parameters |= {**NETWORK_PARAMETERS, "InstanceType": "t4g.small", "RouteTableIds": "rtb-private"}
-    stack.resources["Cluster"] = ResourceRecord("Custom::EtcdCluster", "cluster", cluster_status)
     stack.template = {
         "Resources": {
             "Cluster": {"Type": "Custom::EtcdCluster"},
@@ -29,6 +28,7 @@ def begin_deletion(
         }
     }
     stack.set_status("DELETE_IN_PROGRESS")
+    stack.add_event("Cluster", ResourceRecord("Custom::EtcdCluster", "cluster", cluster_status))
 
     account.ec2.route_tables[0]["Routes"] = [LOCAL_ROUTE, *routes]
     account.ec2.endpoints[0]["RouteTableIds"] = ["rtb-private"]
@@ -65,7 +65,7 @@ def test_route_is_not_blamed_after_the_last_snapshot(account: FakeAccount) -> No
     assert FINDING not in account.run("etcd-resize status").output
 
 
-@pytest.mark.parametrize("operation", ["describe_route_tables", "list_stack_resources"])
+@pytest.mark.parametrize("operation", ["describe_route_tables", "describe_stack_events"])
 def test_route_is_not_blamed_without_evidence(account: FakeAccount, operation: str) -> None:
     begin_deletion(account)
     account.responses[operation] = build_error("AccessDenied")
