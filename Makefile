@@ -343,6 +343,10 @@ bench-snapshot-check: tools ## measure which snapshots the daily check can verif
 bench-prefix-restore: tools ## time the restore of 100,000 keys from a snapshot of 1 GB, compared with the manual way; needs 6 GB of disk
 	@$(PY) -m bench.restores.prefix_restore $(OPTIONS)
 
+.PHONY: bench-point-in-time
+bench-point-in-time: tools ## time the restore of a prefix from a snapshot of 200 MB, with and without --before
+	@$(PY) -m bench.restores.point_in_time $(OPTIONS)
+
 .PHONY: bench-pauses
 bench-pauses: tools ## measure how long etcd's hash checks and compactions hold writes; needs 8 GB of disk; 20 minutes, on an idle machine (root)
 	@$(PY) -m bench.pauses $(OPTIONS)

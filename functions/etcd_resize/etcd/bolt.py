@@ -46,6 +46,7 @@ _BUCKET_HEADER = struct.Struct("<QQ")
 """The layout of a bucket's value: root page and sequence. A bucket without a root page is inline, and its only page
 follows this header."""
 _META_PAGE_COUNT = 2
+_BITMAP_BLOCK_PAGES = 256
 _MAX_SMALL_BUCKET_BYTES = 1024 * 1024
 """Far more than etcd stores in the list of its buckets, or in a bucket of its own settings."""
 _FANOUT = 64
@@ -129,7 +130,7 @@ class Database:
         if not page_number:
             return max((entry.key for entry in self.iter_entries(bucket)), default=b"")
 
-        visited = set[int]()
+        visited = dict[int, int]()
         while True:
             _record_visit(page_number, visited)
             children, entries = self.read_page(page_number)
@@ -185,7 +186,7 @@ class Database:
     def _iter_tree_entries(self, root: int, value_prefix: bytes = b"") -> Iterator[Entry]:
         """Yield the entries of all leaf pages under the page ``root``, in the order of their keys."""
         pending = [root]
-        visited = set[int]()
+        visited = dict[int, int]()
         while pending:
             page_number = pending.pop()
             _record_visit(page_number, visited)
@@ -331,11 +332,16 @@ def _parse_newest_meta(head: bytes) -> tuple[int, int, int, int]:
     return max(metas)[1]
 
 
-def _record_visit(page_number: int, visited: set[int]) -> None:
-    """Add a page to those that a walk through a tree has visited, and raise Refused if it is among them."""
-    if page_number in visited:
+def _record_visit(page_number: int, visited: dict[int, int]) -> None:
+    """Add a page to those that a walk through a tree has visited, and raise Refused if it is among them.
+
+    ``visited`` is a sparse bitmap, because a set would need megabytes for each walk through a large database.
+    """
+    block, bit = divmod(page_number, _BITMAP_BLOCK_PAGES)
+    bits = visited.get(block, 0)
+    if bits >> bit & 1:
         raise build_damage_error(f"its page {page_number} has more than one parent")
-    visited.add(page_number)
+    visited[block] = bits | 1 << bit
 
 
 def _limit_size(entries: Iterable[Entry]) -> Iterator[Entry]:

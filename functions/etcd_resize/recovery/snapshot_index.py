@@ -79,18 +79,20 @@ class SnapshotIndex:
         return snapshot_file.parse_value_and_lease(self._read(*divmod(self._locations[key], _LENGTH_LIMIT)))
 
 
+def _iter_recorded_times(read: ReadAt) -> Iterator[RecordedTime]:
+    """Yield the times that the health check has written, in the order of their revisions."""
+    for revision, value in snapshot_file.iter_key_history(read, HEALTH_KEY.encode()):
+        if value.isdigit() and len(value) <= _MAX_TIME_DIGITS:
+            yield RecordedTime(int(value), revision)
+
+
 def _index_keys(read: ReadAt, prefix: bytes, before: int | None) -> SnapshotIndex | HistoryGap:
     """Index the keys at the end of a snapshot, or as they were just before a time."""
     if before is None:
         return SnapshotIndex(read, prefix)
 
-    writes = (
-        RecordedTime(int(value), revision)
-        for revision, value in snapshot_file.iter_key_history(read, HEALTH_KEY.encode())
-        if value.isdigit() and len(value) <= _MAX_TIME_DIGITS
-    )
     compacted_revision, _ = snapshot_file.read_revision_range(read)
-    choice = choose_recorded_time(writes, compacted_revision, before)
+    choice = choose_recorded_time(_iter_recorded_times(read), compacted_revision, before)
     return choice if isinstance(choice, HistoryGap) else SnapshotIndex(read, prefix, choice)
 
 
