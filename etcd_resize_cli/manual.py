@@ -61,7 +61,7 @@ GROUP_TITLES = {
 }
 PAGE_PATH_PATTERN = re.compile(r"\b(?:docs|examples)/[\w/-]+\.md(?:#[\w-]+)?")
 _LINK_PATTERN = re.compile(r"\[(?P<label>[^]]+)\]\((?P<path>[^)#:\s]*)(?:#(?P<anchor>[^)]+))?\)")
-_IMAGE_OR_COMMENT_PATTERN = re.compile(r"^(?:!\[|<!--).*\n+", re.MULTILINE)
+_IMAGE_OR_COMMENT_PATTERN = re.compile(r"^(?:!\[| *<!--).*\n+", re.MULTILINE)
 _HTML_ANCHOR_PATTERN = re.compile(r'<a id="[\w-]+"></a>')
 """The place to which a browser follows a link to a former heading."""
 _CODE_BLOCK_OR_HEADING_PATTERN = re.compile(
