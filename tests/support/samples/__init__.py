@@ -1,7 +1,7 @@
 """Produce the sample output that the manual shows, by running the command on the fakes.
 
 On a page, the comment ``<!-- sample: MODULE.FUNCTION -->`` names a function in this package. The code block after
-the comment holds what that function returns.
+the comment holds what that function returns, wrapped as the command wraps it on a terminal.
 """
 
 from __future__ import annotations
@@ -10,12 +10,15 @@ import importlib
 import re
 import textwrap
 
+from etcd_resize_cli.terminal import wrap_text
+
 SAMPLE_PATTERN = re.compile(
     r"^(?P<opening>(?P<indent> *)<!-- sample: (?P<module>\w+)\.(?P<function>\w+) -->\n *```\w+\n)"
     r"(?s:.*?)(?=^ *```$)",
     re.MULTILINE,
 )
 OMISSION = "…"
+TERMINAL_WIDTH = 120
 
 
 def render_samples(page: str) -> str:
@@ -23,7 +26,7 @@ def render_samples(page: str) -> str:
 
     def render_sample(sample: re.Match[str]) -> str:
         module = importlib.import_module(f"{__name__}.{sample['module']}")
-        output = getattr(module, sample["function"])()
+        output = wrap_text(getattr(module, sample["function"])(), TERMINAL_WIDTH)
         text = "\n".join(line.rstrip() for line in output.strip("\n").splitlines())
         assert text, f"the sample {sample['function']} is empty"
         return sample["opening"] + textwrap.indent(text, sample["indent"]) + "\n"
