@@ -21,11 +21,11 @@ def deploy_in_zones(world: FakeStack, zones: Sequence[str]) -> str:
 @pytest.mark.parametrize(
     ("zones", "text", "remedy"),
     [
-        ("aaa", "the zone a has 3 of 3 members", "subnets of 3 zones"),
-        ("aba", "the zone a has 2 of 3 members", "subnets of 3 zones"),
+        ("aaa", "the zone a has 3 of 3 members", "subnets of 3 working zones"),
+        ("aba", "the zone a has 2 of 3 members", "subnets of 3 working zones"),
         ("abca", "the zone a has 2 of 4 members", "or choose an odd ClusterSize"),
-        ("abbcb", "the zone b has 3 of 5 members", "subnets of 3 zones"),
-        ("ababab", "has 3 of 6 members", "subnets of 3 zones"),
+        ("abbcb", "the zone b has 3 of 5 members", "subnets of 3 working zones"),
+        ("ababab", "has 3 of 6 members", "subnets of 3 working zones"),
     ],
 )
 def test_critical_zone_is_named(zones: str, text: str, remedy: str) -> None:

@@ -610,6 +610,15 @@ def test_lack_of_capacity_and_failed_zones_are_recognized(instances: Instances, 
     assert instances.list_failed_zones() == {"impaired", "unavailable"}
 
 
+def test_zones_are_listed_for_stopped_instances_too(instances: Instances) -> None:
+    statuses = [{"InstanceId": "i-1", "AvailabilityZone": "us-east-1a"}, {"InstanceId": "i-2"}]
+    request = {"InstanceIds": ["i-1", "i-2"], "IncludeAllInstances": True}
+    with Stubber(instances._fast_failing_ec2) as ec2:
+        ec2.add_response("describe_instance_status", {"InstanceStatuses": statuses}, request)
+        assert instances.list_zones([]) == {}
+        assert instances.list_zones(["i-1", "i-2"]) == {"i-1": "us-east-1a", "i-2": ""}
+
+
 def test_an_instance_is_started_and_restarted(instances: Instances, ec2: Stubber) -> None:
     ec2.add_response("start_instances", {}, {"InstanceIds": [DESIRED_MEMBER.instance]})
     ec2.add_response("reboot_instances", {}, {"InstanceIds": [DESIRED_MEMBER.instance]})

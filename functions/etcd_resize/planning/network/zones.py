@@ -51,7 +51,7 @@ def find_zone_warning(zones: Sequence[str]) -> Problem | None:
     needed = count_needed_zones(len(zones))
     other_size = ", or choose an odd ClusterSize" if needed > MIN_FAULT_TOLERANT_VOTERS else ""
     remedy = (
-        f"list subnets of {needed} zones in SubnetIds, with commas and without spaces{other_size}."
+        f"list subnets of {needed} working zones in SubnetIds, with commas and without spaces{other_size}."
         " A member whose subnet changes is replaced"
     )
     return Problem("zone", describe_critical_zone(zones), remedy)
