@@ -80,7 +80,9 @@ class _PrefixRestore(Operation):
         self._saved_entries: set[object] = set()
         self._snapshot_count = len(world.bucket.snapshots)
         self.cluster.account.s3.add_object("backups", "old.db", build_snapshot(keys=_SNAPSHOT_KEYS))
-        self.cluster.account.lambda_.functions["etcd-etcd-resize"] = self._invoke_provider
+        functions = self.cluster.account.lambda_.functions
+        self._invoke_recovery = functions["etcd-etcd-resize"]
+        functions["etcd-etcd-resize"] = self._invoke_provider
 
     @contextmanager
     def replace_edges(self) -> Iterator[None]:
@@ -98,6 +100,9 @@ class _PrefixRestore(Operation):
         return call(self._stub)
 
     def _invoke_provider(self, event: Document) -> object:
+        if PrefixRestoreRequest.envelope not in event:  # A refusal can advise a repair.
+            return self._invoke_recovery(event)
+
         world, create_real = self.world, partial(PrefixRestoreFolder, BUCKET_NAME)
         folder = self.interceptor.wrap_adapter(
             "folder", _FakeFolder(BUCKET_NAME, client=world.bucket.s3), create_real
