@@ -40,7 +40,10 @@ def test_role_for_a_prefix_is_created_refused_if_it_overlaps_and_deleted(
     cloudformation, bucket = playground.client("cloudformation"), "orders-etcd-resize-000000000000-us-east-1"
     cloudformation.create_stack(StackName="orders-api", TemplateBody=DEPENDENT_STACK_TEMPLATE)
     printed = run(f"{create} CopyBuckets=my-copies Secrets=shared/a,shared/b 2>&1")
-    assert printed.endswith(f"--role-arn {ROLE_ARN}-orders --no-resolve-s3 --s3-bucket {bucket}\n")
+    assert f"--role-arn {ROLE_ARN}-orders --no-resolve-s3 --s3-bucket {bucket}" in printed.splitlines()
+    assert printed.endswith(
+        "Next: etcd-resize samconfig --save --config-env orders-etcd --stack orders-etcd\n"
+    )
     assert "are not moved to it: orders-api in us-east-1" in printed
     assert "default service role" not in printed
     assert run("etcd-resize role --stack orders-api") == f"--role-arn {ROLE_ARN}\n", (
