@@ -18,6 +18,7 @@ from etcd_resize_cli.__main__ import build_parser
 from playground.__main__ import _build_parser
 from playground.host.tools import ROOT
 from tests.support.checkout import doc_pages
+from tests.support.samples import SAMPLE_PATTERN
 
 PAGES = [ROOT / page for page in doc_pages.DOC_PAGES]
 CODE_BLOCK_PATTERN = re.compile(r"^ *```\w*\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
@@ -37,7 +38,8 @@ HIGH_LEVEL_AWS_COMMANDS = {
 def iter_command_lines() -> Iterator[tuple[str, str]]:
     """Yield the page and the text of each line in a code block, and of each command in running text."""
     for page in PAGES:
-        text = page.read_text(encoding="utf-8")
+        # A sample's sentences can begin with a command. Only its comment and its fences remain.
+        text = SAMPLE_PATTERN.sub(r"\g<opening>", page.read_text(encoding="utf-8"))
         relative_path = str(page.relative_to(ROOT))
         for block in CODE_BLOCK_PATTERN.findall(text):
             for line in block.replace("\\\n", " ").splitlines():
