@@ -29,7 +29,7 @@ from tests.support.checkout.doc_pages import read_command_blocks
         ("etcd-resize help docs/dialects/cloud-init.md#a-mirror", "### A mirror"),
         ("etcd-resize help cloud-init#a-section-that-is-gone", "## cloud-init"),
         ("etcd-resize help docs/guides/existing-cluster.md#with-tls", "### With TLS"),
-        ("etcd-resize help failed-snapshot#s3-bucket-keys", "## KMS key is unusable"),
+        ("etcd-resize help failed-snapshot#s3-bucket-keys", "### KMS key is unusable"),
         ("etcd-resize help repair", "## repair"),
     ],
 )

@@ -105,4 +105,5 @@ def test_pipe_gets_markdown(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["help", "runbook"]) == 0
     output = capsys.readouterr().out
     assert "](help lost-quorum)" in output
-    assert len(output.splitlines()) == len(MANUAL.pages["docs/incidents/README.md"].splitlines())
+    lines = MANUAL.pages["docs/incidents/README.md"].splitlines()
+    assert len(output.splitlines()) == len([line for line in lines if not line.startswith("<!--")])

@@ -341,6 +341,11 @@ def build_scenario_report(scenario: str) -> dict[str, Any]:
     parameters = {**world.stacks.stack.parameters, "HealAfterMinutes": "10"}
     world.stacks.stack = replace(world.stacks.stack, parameters=parameters)
     FAILURE_SCENARIOS[scenario][0](world)
+    return build_report_with_healing(world)
+
+
+def build_report_with_healing(world: MonitoredStack) -> dict[str, Any]:
+    """Return the response of a health function that expects snapshots and their checks, and plans the healing."""
     report = world.build_health_report(SECONDS_PER_DAY, 5 * SECONDS_PER_DAY)
     return serialize_report(
         replace(report, healing=heal_dead_member(world.stack(), report, 600.0, read_only=True))
