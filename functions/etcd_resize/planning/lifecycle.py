@@ -33,7 +33,7 @@ class ClusterEvent:
     """The status under which the stack has sent the event, or empty if it is unknown."""
 
 
-def is_abandoned(state: State, stack_id: str) -> bool:
+def is_cluster_deleted(state: State, stack_id: str) -> bool:
     """Return whether the stored cluster has had its Delete, or belongs to an earlier stack with this name."""
     if _belongs_to_other_stack(state, stack_id):
         return True
@@ -47,7 +47,7 @@ def is_abandoned(state: State, stack_id: str) -> bool:
 
 def is_second_resource(state: State, create: ClusterEvent) -> bool:
     """Return whether another resource already manages the cluster for which this Create asks."""
-    if is_abandoned(state, create.stack_id):
+    if is_cluster_deleted(state, create.stack_id):
         return False
     if state.resource.logical_id:
         return state.resource.logical_id != create.logical_id

@@ -134,7 +134,7 @@ def ignore_cluster_if_gone(services: Services, state: State) -> State:
 
     If a template has lost only its cluster and its members, the settings and the new members get their events first.
     """
-    if lifecycle.is_abandoned(state, state.stack_id) and not list_remaining_instances(services, state):
+    if lifecycle.is_cluster_deleted(state, state.stack_id) and not list_remaining_instances(services, state):
         return lifecycle.forget_cluster(state, state.stack_id)
     return state
 
@@ -154,7 +154,7 @@ def list_remaining_instances(services: Services, state: State) -> list[str]:
 
 def _can_forget(services: Services, request: Request, state: State) -> bool:
     """Return whether nothing is left of the stored cluster. Raise Refused if EC2 does not tell."""
-    if not lifecycle.is_abandoned(state, request.stack_id) or list_remaining_instances(services, state):
+    if not lifecycle.is_cluster_deleted(state, request.stack_id) or list_remaining_instances(services, state):
         return False
 
     # Members that could not leave a shared cluster still vote in it. The next resize removes them.

@@ -10,7 +10,7 @@ from etcd_resize.compatibility.takeover import get_legacy_cluster_size
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.model.records import State, StoredSettings
-from etcd_resize.planning.lifecycle import is_abandoned
+from etcd_resize.planning.lifecycle import is_cluster_deleted
 from etcd_resize.resources.lifecycle import EDITS_PAGE, list_remaining_instances
 
 
@@ -24,7 +24,7 @@ def check_for_rename(services: Services, request: Request) -> bool:
         return False
 
     state = services.state_store.read_state(request.prefix)[0]
-    if not state.reconciled_member_lists or is_abandoned(state, request.stack_id):
+    if not state.reconciled_member_lists or is_cluster_deleted(state, request.stack_id):
         return False
     if _may_repeat_takeover(services, request, stored):
         return False
@@ -64,7 +64,7 @@ def name_remaining_instances_in_refusal(services: Services, state: State, reques
     try:
         yield
     except Refused as reason:
-        is_created_again = request.action == "Create" and is_abandoned(state, request.stack_id)
+        is_created_again = request.action == "Create" and is_cluster_deleted(state, request.stack_id)
         if not is_created_again or state.external_endpoints:
             raise
         if not (remaining := list_remaining_instances(services, state)):
