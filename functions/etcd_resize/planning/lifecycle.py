@@ -64,21 +64,43 @@ def _may_have_refused_delete(state: State) -> bool:
 
 def is_real_deletion(state: State, delete: ClusterEvent) -> bool:
     """Return whether a Delete is meant for the resource that manages the cluster. Only evidence makes this false."""
-    is_older_than_lock = 0 < delete.signed_at < state.lock.verdict.date
     if _belongs_to_other_stack(state, delete.stack_id):
-        return delete.has_regular_id and not is_older_than_lock
+        return _may_be_of_present_stack(state, delete)
 
     owner = state.resource.logical_id
-    if owner == delete.logical_id or delete.stack_status in _STACK_DELETION_STATUSES:
+    is_stack_being_deleted = delete.stack_status in _STACK_DELETION_STATUSES
+    if owner == delete.logical_id or is_stack_being_deleted:
         return True
-    if not owner:
-        # If an earlier release has completed the cluster, a Create without a response was that of a second resource.
-        return delete.has_regular_id or not state.reconciled_member_lists
 
+    if owner:
+        return _may_be_of_renamed_owner(state, delete)
+    return _may_be_of_unrecorded_owner(state, delete)
+
+
+def _may_be_of_present_stack(state: State, delete: ClusterEvent) -> bool:
+    """Return whether a Delete may be meant for the cluster, although the state names another stack of its name."""
+    return delete.has_regular_id and not _is_older_than_lock(state, delete)
+
+
+def _may_be_of_renamed_owner(state: State, delete: ClusterEvent) -> bool:
+    """Return whether a Delete may be meant for the cluster, although the state names another resource."""
     # The cleanup of a rollback deletes only what the update has created, and an accepted Create records its resource.
     is_cleanup_of_rollback = delete.stack_status == StackStatus.UPDATE_ROLLBACK_COMPLETE_CLEANUP_IN_PROGRESS
-    is_other_resource = is_cleanup_of_rollback or is_older_than_lock or state.resource.may_have_predecessor
-    return delete.has_regular_id and not is_other_resource
+    if is_cleanup_of_rollback or _is_older_than_lock(state, delete) or state.resource.may_have_predecessor:
+        return False
+    return delete.has_regular_id
+
+
+def _may_be_of_unrecorded_owner(state: State, delete: ClusterEvent) -> bool:
+    """Return whether a Delete may be meant for the cluster, if the state names no resource."""
+    if state.reconciled_member_lists:
+        # An earlier release has completed the cluster, so a Create without a response was that of a second resource.
+        return delete.has_regular_id
+    return True
+
+
+def _is_older_than_lock(state: State, delete: ClusterEvent) -> bool:
+    return 0 < delete.signed_at < state.lock.verdict.date
 
 
 def record_event(state: State, event: ClusterEvent) -> State:
