@@ -33,7 +33,7 @@ class Context:
 patch.object(response, "send_response", lambda url, body, _: print(json.dumps({**body, "url": url}))).start()
 getattr(entry, sys.argv[2])(json.loads(sys.argv[4]), Context)
 """
-EXPECTED_MESSAGE = "without its packages (No module named 'crhelper'): run sam build, then sam deploy"
+EXPECTED_MESSAGE = "without its packages (No module named 'boto3'): run sam build, then sam deploy"
 
 
 def invoke_without_packages(name: str, payload: dict[str, Any]) -> subprocess.CompletedProcess[str]:
