@@ -61,7 +61,7 @@ class _MissingStateError(Exception):
 
 
 @dataclass(frozen=True)
-class Comparison:
+class PrefixComparison:
     """The complete comparison of the cluster with one snapshot."""
 
     snapshot: str
@@ -166,7 +166,7 @@ class PrefixRestoreRun:
 
     # --- The comparison ---
 
-    def compare_keys(self, snapshot: str) -> Comparison:
+    def compare_keys(self, snapshot: str) -> PrefixComparison:
         """Compare the cluster with the selected keys. Raise CommandError if no snapshot has the state at their time."""
         with self._console.status("checking the cluster"):
             response = send_request(self._account, self._stack, self._request)
@@ -187,7 +187,7 @@ class PrefixRestoreRun:
 
     def _compare_with_named_history(
         self, snapshot: str, empty_plan: PrefixRestorePlan, before: int, recovered_at: float
-    ) -> Comparison:
+    ) -> PrefixComparison:
         """Compare the cluster with a state in the user's snapshot, whichever cluster that is from."""
         try:
             return self._compare_with_snapshot(snapshot, empty_plan)
@@ -204,7 +204,7 @@ class PrefixRestoreRun:
 
     def _compare_with_own_history(
         self, empty_plan: PrefixRestorePlan, before: int, recovered_at: float
-    ) -> Comparison:
+    ) -> PrefixComparison:
         """Compare the cluster with a state in one of the stack's snapshots, after taking one if that is necessary."""
         snapshots = [*list_snapshots(self._account, self._stack)]
         timeline = SnapshotTimeline.from_uris(snapshots, before, recovered_at)
@@ -240,7 +240,7 @@ class PrefixRestoreRun:
         self._has_taken_snapshot = True
         return response["Snapshot"]
 
-    def _compare_with_snapshot(self, snapshot: str, plan: PrefixRestorePlan) -> Comparison:
+    def _compare_with_snapshot(self, snapshot: str, plan: PrefixRestorePlan) -> PrefixComparison:
         """Complete an empty plan. Raise _MissingStateError if the snapshot lacks the state at the selected time."""
         request = replace(self._request, action="compare", source=snapshot)
         with self._console.status("copying the snapshot") as spinner:
@@ -260,7 +260,7 @@ class PrefixRestoreRun:
                 ):  # An update of the stack has rolled back meanwhile.
                     raise CommandError(OLD_FUNCTIONS_TEXT)
                 if plan.next_key is None:
-                    return Comparison(snapshot, plan, response["Obstacle"])
+                    return PrefixComparison(snapshot, plan, response["Obstacle"])
                 if compared := sum(tally.count for tally in plan.tallies.values()):
                     self._console.print(f"  {texts.format_key_count(compared)} compared")
 
@@ -279,7 +279,7 @@ class PrefixRestoreRun:
 
     # --- The writes ---
 
-    def write_keys(self, comparison: Comparison) -> PrefixRestoreProgress:
+    def write_keys(self, comparison: PrefixComparison) -> PrefixRestoreProgress:
         """Apply the plan, print the progress, and return the outcome."""
         advice = RESUME_ADVICE
         if before := self._selection.before:
