@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.gate import Gate, LockHeld
+from etcd_resize.gate import DisruptionGate, LockHeld
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
@@ -18,7 +18,7 @@ from etcd_resize_cli.errors import CommandError
 @contextmanager
 def open_gate(
     account: Account, stack: Stack, command: str, warn: Callable[[str], None], *, may_overtake: bool = False
-) -> Iterator[Gate]:
+) -> Iterator[DisruptionGate]:
     """Yield the gate for a subcommand, and turn the gate's refusals into CommandError.
 
     An inaccessible lock only results in a warning, because a user who has no access to the bucket must still be able
@@ -32,7 +32,7 @@ def open_gate(
             f" member meanwhile: {error.__cause__ or error.problem.text}"
         )
 
-    gate = Gate(
+    gate = DisruptionGate(
         # If the bucket is unknown, the lock is only inaccessible. open_state_store would raise an error instead.
         StateStore(stack.outputs.get("SnapshotsBucket", ""), client=account.client("s3")),
         stack.state_prefix,

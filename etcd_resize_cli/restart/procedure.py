@@ -10,7 +10,7 @@ from functools import partial
 
 from rich.console import Console
 
-from etcd_resize.gate import Gate
+from etcd_resize.gate import DisruptionGate
 from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize.model.health.report import HealthReport
 from etcd_resize.planning.disruptions import Disruption, Effect
@@ -76,7 +76,7 @@ def restart_members(
 def _restart_batches(
     account: Account,
     stack: Stack,
-    gate: Gate,
+    gate: DisruptionGate,
     names: Sequence[str],
     user_data: bytes | None,
     console: Console,

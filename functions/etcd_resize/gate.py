@@ -2,9 +2,9 @@
 
 The functions and the command share this gate. A step passes it in two stages:
 
-1. ``Gate.reserve`` acquires the lock. Evidence from before that moment is outdated, because the previous holder may
+1. ``DisruptionGate.reserve`` acquires the lock. Evidence from before that moment is outdated, because the previous holder may
    have changed the cluster since. The caller then observes the cluster again, and decides again.
-2. ``Gate.admit`` asks the safety rule, and renews the lock. The step must follow immediately.
+2. ``DisruptionGate.admit`` asks the safety rule, and renews the lock. The step must follow immediately.
 
 The lock only has to bridge the time between a check and the visible effect of its step. From then on, the safety rule
 itself holds other steps back. The lock may therefore expire while its holder is still working.
@@ -49,7 +49,7 @@ class LockHeld(Refused):
 
 
 @dataclass
-class Gate:
+class DisruptionGate:
     """The passage of one operation's disruptive steps. Leaving the ``with`` block releases the lock."""
 
     store: LockStore

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.gate import LEASE_SECONDS, STEP_VISIBLE_SECONDS, Gate, LockHeld
+from etcd_resize.gate import LEASE_SECONDS, STEP_VISIBLE_SECONDS, DisruptionGate, LockHeld
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.disruptions import Disruption, Effect
 from tests.support.fakes.builders.events import STATE_PREFIX
@@ -30,10 +30,10 @@ def bucket() -> FakeBucket:
     return FakeBucket()
 
 
-def open_gate(bucket: FakeBucket, lock: RestartLock | None = None, **options: Any) -> Gate:
+def open_gate(bucket: FakeBucket, lock: RestartLock | None = None, **options: Any) -> DisruptionGate:
     if lock:
         bucket.restart_locks[STATE_PREFIX] = lock
-    return Gate(bucket.open_store(), STATE_PREFIX, FakeClock(NOW), "a test", **options)
+    return DisruptionGate(bucket.open_store(), STATE_PREFIX, FakeClock(NOW), "a test", **options)
 
 
 def let_rival_write_first(bucket: FakeBucket) -> None:

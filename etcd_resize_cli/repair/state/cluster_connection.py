@@ -11,7 +11,7 @@ from typing import Any
 from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources
 from etcd_resize.cloudformation.request import parse_setting
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
+from etcd_resize.etcd.proxy_client import ProxyClient, ProxyGateway
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.instance_status import InstanceStatus
@@ -82,8 +82,8 @@ class ClusterConnection:
             desired.identity for desired in self.desired_members
         )
 
-    def connect_to_cluster(self) -> Gateway:
-        """Return a ``Gateway`` that calls etcd's API through the proxy Lambda function.
+    def connect_to_cluster(self) -> ProxyGateway:
+        """Return a ``ProxyGateway`` that calls etcd's API through the proxy Lambda function.
 
         The gateway has the client certificate and the etcd login that the cluster requires.
         """

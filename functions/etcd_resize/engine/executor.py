@@ -13,12 +13,12 @@ from functools import cached_property, partial
 from etcd_resize.certificates import issuing, revocation
 from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.engine.control_loop import ControlLoop, ObservationT, StepHandler
-from etcd_resize.engine.plan_gate import PlanGate
+from etcd_resize.engine.plan_gate import PlanDisruptionGate
 from etcd_resize.engine.snapshots import take_snapshot
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.instance.agent import (
     OWN_DATA_SOURCE,
     build_join_command,
@@ -58,7 +58,7 @@ def find_own_instances(stack: ManagedStack, members: Iterable[Member]) -> dict[i
     }
 
 
-def _promote_learner(gateway: Gateway, step: Promote) -> None:
+def _promote_learner(gateway: ProxyGateway, step: Promote) -> None:
     """Promote a learner. If that is not possible yet, raise Retryable with the cause that is known."""
     try:
         gateway.promote(step.member)
@@ -124,7 +124,7 @@ class StepExecutor:
                     logger.warning("%s", reason)
         return frozenset(lifted)
 
-    def open_gate(self, gateway: Gateway, *, is_rollback: bool) -> PlanGate:
+    def open_gate(self, gateway: ProxyGateway, *, is_rollback: bool) -> PlanDisruptionGate:
         """Return the gate for this event's disruptive steps.
 
         An update waits for the lock as long as it has time. A rollback or a recovery overtakes the holder.
@@ -133,15 +133,15 @@ class StepExecutor:
         def may_overtake() -> bool:
             return is_rollback or self.stack.state.recovery.unfinished
 
-        return PlanGate(
+        return PlanDisruptionGate(
             self.stack, gateway, "a change of the stack", lock_timeout=float("inf"), may_overtake=may_overtake
         )
 
     def create_loop(
         self,
-        gateway: Gateway | None,
+        gateway: ProxyGateway | None,
         extra_handlers: Mapping[type, StepHandler] | None = None,
-        gate: PlanGate | None = None,
+        gate: PlanDisruptionGate | None = None,
     ) -> ControlLoop:
         """Create a control loop with the handlers for all resize steps, and with ``extra_handlers``.
 
@@ -345,7 +345,7 @@ class StepExecutor:
             step.desired.identity, build_stop_command(pem, is_serving=step.is_serving)
         )
 
-    def _add_learner(self, gateway: Gateway, step: AddLearner) -> None:
+    def _add_learner(self, gateway: ProxyGateway, step: AddLearner) -> None:
         """Add a new member to etcd as a learner.
 
         If a later event has taken the cluster's lock in the meantime, the learner is removed again, and Overtaken
@@ -392,7 +392,7 @@ class StepExecutor:
         except Retryable as reason:
             logger.info("%s", reason)
 
-    def _apply_snapshot_step(self, gateway: Gateway, step: TakeSnapshot) -> None:
+    def _apply_snapshot_step(self, gateway: ProxyGateway, step: TakeSnapshot) -> None:
         # If Lambda ended the last attempt, CloudFormation would time out without a reason.
         if self._is_last_attempt:
             gateway.long_call_deadline = self.deadline

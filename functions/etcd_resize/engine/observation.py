@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Problem, Refused, Retryable, Unreached
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.model.aws.console import shows_denied_download
 from etcd_resize.model.aws.denials import build_denial
 from etcd_resize.model.health.history import HealthHistory
@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 class LearnerDiagnosis:
     """Examines a learner that takes long to catch up, with the same evidence as the health report."""
 
-    def __init__(self, stack: ManagedStack, gateway: Gateway) -> None:
+    def __init__(self, stack: ManagedStack, gateway: ProxyGateway) -> None:
         self._stack = stack
         self._gateway = gateway
         self._clock = stack.services.clock
@@ -114,7 +114,7 @@ class ResizeObserver:
     def __init__(
         self,
         stack: ManagedStack,
-        gateway: Gateway,
+        gateway: ProxyGateway,
         desired_members: Sequence[DesiredMember],
         statuses: dict[Identity, InstanceStatus],
     ) -> None:

@@ -12,8 +12,8 @@ from typing import Self
 
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Retryable, before_disruption
-from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.gate import Gate, LockHeld
+from etcd_resize.etcd.proxy_client import ProxyGateway
+from etcd_resize.gate import DisruptionGate, LockHeld
 from etcd_resize.model.membership import ClusterView, Identity
 from etcd_resize.model.plan import (
     Defragment,
@@ -33,19 +33,19 @@ from etcd_resize.planning.rules import can_drain_beside_other_stack, plan_wait_i
 LOCK_WAIT_CAUSE: WaitCause = "lock"
 
 
-class PlanGate:
+class PlanDisruptionGate:
     """The gate for one control loop. Leaving the ``with`` block releases the lock."""
 
     def __init__(
         self,
         stack: ManagedStack,
-        gateway: Gateway,
+        gateway: ProxyGateway,
         holder: str,
         *,
         lock_timeout: float = 0.0,
         may_overtake: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Create the gate. See ``Gate`` for ``holder`` and ``may_overtake``.
+        """Create the gate. See ``DisruptionGate`` for ``holder`` and ``may_overtake``.
 
         ``lock_timeout`` is the number of seconds for which a plan waits while another operation holds the lock.
         """
@@ -53,7 +53,7 @@ class PlanGate:
         self.gateway = gateway
         self._lock_timeout = lock_timeout
         services = stack.services
-        self._gate = Gate(
+        self._gate = DisruptionGate(
             services.state_store, stack.prefix, services.clock, holder, stack.has_lock, may_overtake
         )
         self._reviewed: tuple[Step, Disruption, ClusterView] | None = None

@@ -8,7 +8,7 @@ from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Unanswered
 from etcd_resize.etcd import releases
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.etcd.proxy_operations import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.instance_status import DATABASE_FILE
@@ -22,7 +22,12 @@ SNAPSHOT_POLL_INTERVAL_SECONDS = 5.0
 
 
 def take_snapshot(
-    stack: ManagedStack, gateway: Gateway, source: Member, *, last: bool = False, comparable: bool = False
+    stack: ManagedStack,
+    gateway: ProxyGateway,
+    source: Member,
+    *,
+    last: bool = False,
+    comparable: bool = False,
 ) -> str:
     """Store a snapshot of the member ``source`` in the bucket, and return its URI.
 

@@ -77,15 +77,15 @@ class ProxyClient:
         user: User | None,
         reload_user: Callable[[], User | None] = lambda: None,
         list_own_addresses: Callable[[], Sequence[str] | None] = lambda: None,
-    ) -> Gateway:
-        """Return a ``Gateway`` for the etcd cluster that has these client URLs. No request is sent yet.
+    ) -> ProxyGateway:
+        """Return a ``ProxyGateway`` for the etcd cluster that has these client URLs. No request is sent yet.
 
         ``credentials`` are for TLS, and ``user`` is the etcd user to log in as. ``reload_user`` reads the user
         again, because the password may change while the gateway is in use. ``list_own_addresses`` returns the current
         addresses of the stack's members, for ``omit_advertised_name``.
         """
         access = operations.EtcdAccess(tuple(endpoints), credentials, user)
-        return Gateway(self, access, reload_user, list_own_addresses)
+        return ProxyGateway(self, access, reload_user, list_own_addresses)
 
     def get_instance_statuses(self, identities: Iterable[Identity]) -> dict[Identity, InstanceStatus]:
         """Ask the agent on each member's instance for its status, and return the statuses by member.
@@ -200,7 +200,7 @@ def _get_error_type(response: Mapping[str, Any]) -> type[Retryable | Refused]:
     return LockedOut if response.get("locked_out") else Refused
 
 
-class Gateway:
+class ProxyGateway:
     """A connection to one etcd cluster through the proxy function.
 
     The gateway remembers the removed members, which must not be queried any more.

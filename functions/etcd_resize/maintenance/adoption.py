@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from functools import partial
 
 from etcd_resize.engine.control_loop import ControlLoop, StepHandler
-from etcd_resize.engine.plan_gate import PlanGate
+from etcd_resize.engine.plan_gate import PlanDisruptionGate
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import Problem, Refused
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.renewal import build_member_identity
 from etcd_resize.model.instance_status import READY
@@ -40,7 +40,7 @@ LOCK_TIMEOUT_SECONDS = 90.0
 """How long a removal waits for the lock, which the invocation of an interrupted command may still hold."""
 
 
-def _connect_to_own_members(stack: ManagedStack) -> Gateway:
+def _connect_to_own_members(stack: ManagedStack) -> ProxyGateway:
     """Return a gateway that does not rely on ``ExistingEndpoints``, whose members may have left.
 
     Raises Refused if the stack has not joined an existing cluster.
@@ -77,7 +77,7 @@ def survey_old_members(context: MaintenanceContext) -> AdoptionSurvey:
 
 
 def _examine_old_members(
-    stack: ManagedStack, gateway: Gateway, members: Sequence[Member]
+    stack: ManagedStack, gateway: ProxyGateway, members: Sequence[Member]
 ) -> tuple[OldMember, ...]:
     """Measure the client traffic of each member, and find out whether an agent of this project runs beside it."""
     identities = {member.id: build_member_identity(stack.cluster, member) for member in members}
@@ -98,7 +98,7 @@ def _examine_old_members(
     )
 
 
-def _read_activity(gateway: Gateway, members: Sequence[Member]) -> dict[str, MemberActivity]:
+def _read_activity(gateway: ProxyGateway, members: Sequence[Member]) -> dict[str, MemberActivity]:
     """Return the counters of those members that serve their metrics, by the ID that each page contains."""
     urls = [url for member in members for url in select_remote_urls(member.client_urls)]
     return {activity.member_id: activity for activity in gateway.fetch_activity(urls)}
@@ -110,7 +110,7 @@ def remove_next_old_member(context: MaintenanceContext, confirmed_ids: Sequence[
     gateway = _connect_to_own_members(context.stack)
     clock = stack.services.clock
     stabilization = stack.settings.stabilization_seconds
-    gate = PlanGate(stack, gateway, "etcd-resize adopt", lock_timeout=LOCK_TIMEOUT_SECONDS)
+    gate = PlanDisruptionGate(stack, gateway, "etcd-resize adopt", lock_timeout=LOCK_TIMEOUT_SECONDS)
     applied_steps: list[str] = []
 
     def apply_step(step: MoveLeader | RemoveMember) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 from etcd_resize.certificates import issuing, revocation
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
 from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlLoop
-from etcd_resize.engine.plan_gate import PlanGate
+from etcd_resize.engine.plan_gate import PlanDisruptionGate
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import explain_pending_start
@@ -252,7 +252,7 @@ def _restart_members_to_disconnect_clients(
     services = stack.services
     state, version = services.state_store.read_state(stack.prefix)
     gateway = stack.connect(state)
-    gate = PlanGate(stack, gateway, "the disconnection of revoked clients")
+    gate = PlanDisruptionGate(stack, gateway, "the disconnection of revoked clients")
     rotation = renewal.AuthorityRotation(stack, authority, gateway, gate)
     registry = services.state_store.read_client_certificate_registry(stack.prefix)
     restarted = list(registry.restarted_members)

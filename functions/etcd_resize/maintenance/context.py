@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.model.membership import ClusterView
 
 
@@ -15,7 +15,7 @@ class MaintenanceContext:
     """The stack, the connection and the deadline of one maintenance action."""
 
     stack: ManagedStack
-    gateway: Gateway
+    gateway: ProxyGateway
     deadline: float
     """The deadline in monotonic seconds."""
 

@@ -8,7 +8,7 @@ from functools import partial
 
 from etcd_resize.engine import executor
 from etcd_resize.engine.control_loop import MAX_MAINTENANCE_REJECTIONS, ControlLoop, StepHandler
-from etcd_resize.engine.plan_gate import LOCK_WAIT_CAUSE, PlanGate
+from etcd_resize.engine.plan_gate import LOCK_WAIT_CAUSE, PlanDisruptionGate
 from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import OutOfTime
 from etcd_resize.etcd import releases
@@ -64,11 +64,11 @@ class Defragmentation:
     _finished_names: list[str] = field(default_factory=list)
     _identities: Mapping[int, Identity] = field(default_factory=dict)
     _statuses: Mapping[int, InstanceStatus] = field(default_factory=dict)
-    _gate: PlanGate = field(init=False)
+    _gate: PlanDisruptionGate = field(init=False)
 
     def __post_init__(self) -> None:
         lock_timeout = float("inf") if self.automatic else 0.0
-        self._gate = PlanGate(
+        self._gate = PlanDisruptionGate(
             self.context.stack, self.context.gateway, "a defragmentation", lock_timeout=lock_timeout
         )
 

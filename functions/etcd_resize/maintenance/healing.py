@@ -13,7 +13,7 @@ from etcd_resize.aws import parse_busy_stack_status
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import InvalidRequest, NoCapacity, Problem, Refused, Retryable
-from etcd_resize.gate import Gate, LockHeld
+from etcd_resize.gate import DisruptionGate, LockHeld
 from etcd_resize.maintenance.report.document import build_document
 from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Topic
 from etcd_resize.maintenance.report.warnings import describe_scheduled_stop
@@ -188,7 +188,7 @@ def _choose_admitted_step(stack: ManagedStack, view: ClusterView, steps: Sequenc
     for step in steps:
         try:
             if disruption := find_disruption(step, view):
-                with Gate(
+                with DisruptionGate(
                     stack.services.state_store, stack.prefix, stack.services.clock, "the healing"
                 ) as gate:
                     gate.reserve(disruption)

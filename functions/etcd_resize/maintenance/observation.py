@@ -21,7 +21,7 @@ from etcd_resize.errors import (
     Retryable,
     Unreached,
 )
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.etcd.tuning import estimate_page_cache_bytes
 from etcd_resize.maintenance.report.results import DAY_SECONDS, Observations, Topic
 from etcd_resize.model.certificates.certificate_fields import parse_certificate_expiry
@@ -73,7 +73,7 @@ def _add_expiry_of_unprobed_certificates(observed: Observations) -> Observations
     return replace(observed, instance_statuses=statuses)
 
 
-def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Observations:
+def _examine_cluster(gateway: ProxyGateway, observed: Observations, key: str) -> Observations:
     """Return a copy of the observations with the examination of the cluster, or with the reason why it failed."""
     state = observed.state
     identities = [managed.identity for managed in state.members]
@@ -111,7 +111,7 @@ def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Obse
     )
 
 
-def _add_metrics_without_view(gateway: Gateway, observed: Observations) -> Observations:
+def _add_metrics_without_view(gateway: ProxyGateway, observed: Observations) -> Observations:
     """Return a copy of the observations with the metrics and links of members that refuse to report their status.
 
     With authentication, etcd reports its status only after a login, which needs a quorum. Its metrics need neither.

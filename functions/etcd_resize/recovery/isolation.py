@@ -15,7 +15,7 @@ from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable, Unreached
-from etcd_resize.gate import Gate
+from etcd_resize.gate import DisruptionGate
 from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.health.divergence import Divergence, IsolationRequest
 from etcd_resize.model.health.history import HealthHistory
@@ -75,7 +75,9 @@ def _stop_diverged_members(
     stack = client.stack
     stopping = {}
     failures = {}
-    with Gate(stack.services.state_store, stack.prefix, stack.services.clock, REPAIR_COMMAND) as gate:
+    with DisruptionGate(
+        stack.services.state_store, stack.prefix, stack.services.clock, REPAIR_COMMAND
+    ) as gate:
         members, disruption = _find_members_to_stop(stack, state, names)
         if gate.reserve(disruption):
             members, disruption = _find_members_to_stop(stack, state, names)

@@ -18,7 +18,7 @@ from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.services import Attributes
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.maintenance.dns_check import record_published_names
 from etcd_resize.maintenance.fencing import find_terminated_abandoned_instances
 from etcd_resize.maintenance.member_logs import LogSaver
@@ -48,7 +48,7 @@ def prepare_resize(executor: StepExecutor) -> None:
 class ResizeCompanions:
     """The work that follows the views of one resize."""
 
-    def __init__(self, executor: StepExecutor, gateway: Gateway, *, is_rollback: bool) -> None:
+    def __init__(self, executor: StepExecutor, gateway: ProxyGateway, *, is_rollback: bool) -> None:
         self._stack = executor.stack
         self._log_saver = LogSaver(self._stack, executor.desired_members)
         self._alarms = DepartedMemberAlarms(gateway, self._stack.services.clock)

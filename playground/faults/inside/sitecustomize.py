@@ -163,8 +163,9 @@ def add_injection_points_to_proxy_client(module: ModuleType) -> None:
     holds the lock. There are also injection points before and after each delivery of a certificate, and
     before and after the command to stage a snapshot.
     """
+    gateway = getattr(module, "ProxyGateway", None) or module.Gateway  # Its name up to release 0.17.
     for method, name in (("add_learner", "add"), ("promote", "promote"), ("remove", "remove")):
-        add_injection_point_before(module.Gateway, method, name)
+        add_injection_point_before(gateway, method, name)
 
     def get_point_name(_self: Any, _identity: Any, text: str) -> str:
         # A command that begins with a certificate, after the header of its signature, delivers a renewed certificate.

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.gate import Gate
+from etcd_resize.gate import DisruptionGate
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.healing import heal_dead_member
@@ -185,7 +185,7 @@ def test_only_the_diverged_members_that_the_user_has_confirmed_are_stopped() -> 
 def test_diverged_member_is_not_stopped_if_the_gate_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
     world = DivergingStack()
     world.restore_by_hand(1)
-    monkeypatch.setattr(Gate, "admit", Mock(side_effect=Retryable("the lock was taken over")))
+    monkeypatch.setattr(DisruptionGate, "admit", Mock(side_effect=Retryable("the lock was taken over")))
     with pytest.raises(CommandFailedError, match="the lock was taken over"):
         world.run("etcd-resize repair")
     assert world.get_host(1).runs_etcd

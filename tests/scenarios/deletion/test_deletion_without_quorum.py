@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import FAILED_DELETION_REMEDY, Refused, Retryable
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.health.history import HealthHistory
@@ -188,7 +188,7 @@ def test_survivor_that_cannot_be_saved_is_kept_if_it_is_newer(
     hourly = world.add_snapshot(hourly_revision)
     world.keep_only(7)
     world.silence_agents()
-    monkeypatch.setattr(Gateway, "copy", Mock(side_effect=Retryable("reset")))
+    monkeypatch.setattr(ProxyGateway, "copy", Mock(side_effect=Retryable("reset")))
     if hourly_revision < 7:
         world.assert_refused(r"etcd-1 may have newer data than any snapshot \(reset\)")
     else:
@@ -203,7 +203,7 @@ def test_survivor_that_serves_only_its_metrics_is_saved_or_kept(
     """With a password, the functions learn no revision, because a login needs a quorum."""
     world.add_snapshot(9)
     world.keep_only(10)
-    monkeypatch.setattr(Gateway, "examine_with_statuses", Mock(side_effect=Retryable("cannot log in")))
+    monkeypatch.setattr(ProxyGateway, "examine_with_statuses", Mock(side_effect=Retryable("cannot log in")))
     if has_agent:
         world.assert_accepted()
         assert world.last_snapshots[-1].endswith("-r10-etcd-1")
@@ -328,7 +328,9 @@ def test_missing_evidence_does_not_count_as_saved_data(
     world.add_snapshot(5)
     world.keep_only(7)
     monkeypatch.setattr(
-        Gateway if hasattr(Gateway, call) else world.bucket, call, Mock(side_effect=Refused("broken", ""))
+        ProxyGateway if hasattr(ProxyGateway, call) else world.bucket,
+        call,
+        Mock(side_effect=Refused("broken", "")),
     )
     world.assert_refused("the members' data is unknown: broken")
 

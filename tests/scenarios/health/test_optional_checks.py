@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.handlers import health
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
@@ -180,7 +180,7 @@ def test_keys_are_read_only_on_demand_and_if_the_database_is_nearly_full(
 ) -> None:
     world = MonitoredStack(1)
     world.etcd.sizes[world.etcd.members[0].id] = (size, size)
-    monkeypatch.setattr(Gateway, "measure_live_data", Mock(side_effect=[response]))
+    monkeypatch.setattr(ProxyGateway, "measure_live_data", Mock(side_effect=[response]))
     check = check_cluster_health(world.stack(), on_demand=on_demand)
     assert check
     assert check.observed.live_data == expected
@@ -192,7 +192,7 @@ def test_keys_are_read_if_the_database_has_outgrown_the_memory(
 ) -> None:
     world = MonitoredStack(1, settings={"InstanceType": instance_type})
     world.etcd.sizes[world.etcd.members[0].id] = (GIB, GIB)
-    monkeypatch.setattr(Gateway, "measure_live_data", Mock(return_value=LIVE_DATA))
+    monkeypatch.setattr(ProxyGateway, "measure_live_data", Mock(return_value=LIVE_DATA))
     check = check_cluster_health(world.stack(), on_demand=True)
     assert check
     assert check.observed.live_data == expected

@@ -10,9 +10,9 @@ import pytest
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_request
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.plan_gate import PlanGate
+from etcd_resize.engine.plan_gate import PlanDisruptionGate
 from etcd_resize.errors import MalformedRecord, Overtaken, Refused, Retryable
-from etcd_resize.gate import LEASE_SECONDS, STEP_VISIBLE_SECONDS, Gate, LockHeld
+from etcd_resize.gate import LEASE_SECONDS, STEP_VISIBLE_SECONDS, DisruptionGate, LockHeld
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.healing import heal_dead_member
@@ -46,8 +46,8 @@ def describe_restart(world: FakeStack, number: int) -> Disruption:
     return disruption
 
 
-def create_gate(world: FakeStack, *, may_overtake: bool = False) -> Gate:
-    return Gate(
+def create_gate(world: FakeStack, *, may_overtake: bool = False) -> DisruptionGate:
+    return DisruptionGate(
         world.bucket.open_store(), STATE_PREFIX, world.clock, "a test", may_overtake=lambda: may_overtake
     )
 
@@ -145,8 +145,8 @@ def test_command_does_not_overtake_an_event_of_the_stack(world: FakeStack) -> No
 # --- The review of a plan ---
 
 
-def create_plan_gate(world: FakeStack) -> PlanGate:
-    return PlanGate(world.stack(), world.stack().connect(world.stack().state), "a test")
+def create_plan_gate(world: FakeStack) -> PlanDisruptionGate:
+    return PlanDisruptionGate(world.stack(), world.stack().connect(world.stack().state), "a test")
 
 
 def plan_removal(view: ClusterView) -> Plan:
@@ -201,7 +201,7 @@ def test_growth_makes_no_call_for_the_gate(world: FakeStack, monkeypatch: pytest
     for name in ("read_restart_lock", "write_restart_lock"):
         monkeypatch.setattr(world.bucket, name, Mock(side_effect=AssertionError))
     for name in ("_examine_links", "_check_event_is_newest"):
-        monkeypatch.setattr(PlanGate, name, Mock(side_effect=AssertionError))
+        monkeypatch.setattr(PlanDisruptionGate, name, Mock(side_effect=AssertionError))
     world.resize(5)
 
 
@@ -316,13 +316,13 @@ def test_event_that_is_overtaken_after_the_review_takes_no_step(
     world: FakeStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The later event needs no lock for restarts, so only the stack's lock shows it."""
-    entries, admit = world.member_entries, Gate.admit
+    entries, admit = world.member_entries, DisruptionGate.admit
 
-    def admit_and_get_overtaken(gate: Gate, disruption: Disruption) -> None:
+    def admit_and_get_overtaken(gate: DisruptionGate, disruption: Disruption) -> None:
         admit(gate, disruption)
         world.send_cluster_event(entries, "rollback")
 
-    monkeypatch.setattr(Gate, "admit", admit_and_get_overtaken)
+    monkeypatch.setattr(DisruptionGate, "admit", admit_and_get_overtaken)
     with pytest.raises(Overtaken):
         world.send_cluster_event(entries[:2], "update")
     assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]

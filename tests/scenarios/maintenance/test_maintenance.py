@@ -13,7 +13,7 @@ import pytest
 from etcd_resize.errors import GaveUp, InvalidRequest, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.rpc_errors import call_and_translate_errors
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Member, User
 from etcd_resize.planning.maintenance import housekeeping
@@ -79,15 +79,15 @@ def test_maintenance_continues_after_update_replaces_all_members(
     world = FakeStack()
     world.resize(3)
     once = iter([{"Replace1": "green", "Replace2": "green", "Replace3": "green"}])
-    take_step = getattr(Gateway, step)
+    take_step = getattr(ProxyGateway, step)
 
-    def take_and_deploy(gateway: Gateway, *arguments: Any, **options: Any) -> Any:
+    def take_and_deploy(gateway: ProxyGateway, *arguments: Any, **options: Any) -> Any:
         answer = take_step(gateway, *arguments, **options)
         for replaced in once:
             world.resize(3, **replaced)
         return answer
 
-    monkeypatch.setattr(Gateway, step, take_and_deploy)
+    monkeypatch.setattr(ProxyGateway, step, take_and_deploy)
     assert run_maintenance_action(world.stack(), {"action": action}, 800.0)
 
 
@@ -180,15 +180,15 @@ def test_failing_defragmentation_is_attempted_at_most_three_times(failures: int)
 
 
 def test_member_that_leaves_during_defragmentation_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    world, defragment = FakeStack(), Gateway.defragment
+    world, defragment = FakeStack(), ProxyGateway.defragment
     world.resize(4)
 
-    def defragment_and_shrink(gateway: Gateway, member: Member) -> None:
+    def defragment_and_shrink(gateway: ProxyGateway, member: Member) -> None:
         defragment(gateway, member)
         if member.name == "etcd-4":
             world.resize(3)
 
-    monkeypatch.setattr(Gateway, "defragment", defragment_and_shrink)
+    monkeypatch.setattr(ProxyGateway, "defragment", defragment_and_shrink)
     answer = run_maintenance_action(world.stack(), {"action": "defragment"}, 800.0)
     assert "etcd-4, which has left the cluster since" in answer["Defragmented"]
 

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unreached
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.recovery.preview import LeaseSummary, RecoveryPreview
 from tests.support.fakes.builders import events
@@ -139,10 +139,10 @@ def test_database_is_not_uploaded_if_the_quorum_is_unknown(
 ) -> None:
     world = create_damaged_stack(3)
 
-    def fail(_: Gateway) -> None:
+    def fail(_: ProxyGateway) -> None:
         raise error
 
-    monkeypatch.setattr(Gateway, "view", fail)
+    monkeypatch.setattr(ProxyGateway, "view", fail)
     assert search_live_data(world) == (None, False)
 
 

@@ -13,7 +13,7 @@ from cryptography import x509
 
 from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.errors import Refused, Retryable, Unfinished
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.handlers import health
 from etcd_resize.maintenance import healing
 from etcd_resize.model.aws.instances import Ec2Status
@@ -611,7 +611,7 @@ def test_preview_names_the_users_that_a_restore_deletes(monkeypatch: pytest.Monk
     add_readable_snapshot(world)
     prepared = world.bucket.restorations[SNAPSHOT_URI], LeaseSummary(users=("billing",))
     monkeypatch.setattr(world.bucket, "join_snapshot_parts_and_revoke_leases", Mock(return_value=prepared))
-    monkeypatch.setattr(Gateway, "auth", Mock(return_value=[{"users": ["billing", "orders"]}]))
+    monkeypatch.setattr(ProxyGateway, "auth", Mock(return_value=[{"users": ["billing", "orders"]}]))
     reply = request_recovery(world, snapshot=SNAPSHOT_URI, check=True)
     assert from_dict(RecoveryPreview, reply["Outlook"]).vanishing_users == ("orders",)
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Refused, Unreached
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.membership import Identity, Member, User
@@ -394,10 +394,10 @@ def test_failed_invocation_of_the_proxy_is_not_taken_for_a_lost_quorum(
 ) -> None:
     world = create_damaged_stack(3)
 
-    def fail(_: Gateway) -> None:
+    def fail(_: ProxyGateway) -> None:
         raise Unreached("the function is throttled")
 
-    monkeypatch.setattr(Gateway, "view", fail)
+    monkeypatch.setattr(ProxyGateway, "view", fail)
     assert request_recovery(world, snapshot=take_fake_snapshot(world, 50)) == {
         "Refused": "the function is throttled"
     }

@@ -9,7 +9,7 @@ from unittest.mock import ANY, Mock
 import pytest
 
 from etcd_resize.errors import Forbidden, Problem, Retryable
-from etcd_resize.gate import Gate
+from etcd_resize.gate import DisruptionGate
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.results import AutomationStatus
@@ -440,7 +440,7 @@ def test_member_is_replaced_if_the_zones_cannot_be_listed(
 def test_instance_is_not_rebooted_if_the_gate_refuses(
     cluster: HealingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Gate, "admit", Mock(side_effect=Retryable("the quorum may depend on it")))
+    monkeypatch.setattr(DisruptionGate, "admit", Mock(side_effect=Retryable("the quorum may depend on it")))
     cluster.hang_member(3)
     assert "the quorum may depend on it" in cluster.run_health_checks(5).step_text
     assert cluster.ec2.power_actions == []

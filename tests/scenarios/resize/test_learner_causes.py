@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import LearnerBehind, OutOfTime, Refused, Retryable, Unanswered, Unfinished
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
 from etcd_resize.model.probes.load import CpuSample
@@ -96,7 +96,7 @@ def test_lost_response_to_a_promotion_makes_the_rollback_wait_although_a_cause_i
         raise Unanswered("the response was lost") if is_diagnosed else Retryable("it is still catching up")
 
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(Gateway, "promote", lose_response_after_each_diagnosis)
+    monkeypatch.setattr(ProxyGateway, "promote", lose_response_after_each_diagnosis)
     fail_to_grow(world, memory_kills=2)
     assert not world.stack().state.lock.ended
 
@@ -144,7 +144,7 @@ def test_no_cause_is_named_without_evidence(world: MonitoredStack, answer: dict[
 def test_failed_examination_does_not_fail_a_slow_join(monkeypatch: pytest.MonkeyPatch) -> None:
     world = MonitoredStack(1, data_seconds=40)
     examine = Mock(side_effect=Retryable("no answer in time"))
-    monkeypatch.setattr(Gateway, "examine_with_statuses", examine)
+    monkeypatch.setattr(ProxyGateway, "examine_with_statuses", examine)
     world.reconcile([*world.member_entries, world.launch_member("etcd-2")])
     assert (examine.call_count, len(world.etcd.voters)) == (2, 2)
 

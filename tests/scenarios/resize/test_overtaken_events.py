@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.errors import Overtaken, Unfinished
-from etcd_resize.gate import Gate
+from etcd_resize.gate import DisruptionGate
 from etcd_resize.model.membership import Identity
 from tests.support.fakes.services.etcd import FakeGateway
 from tests.support.fakes.stacks.crashes import take_over_stack_lock
@@ -79,7 +79,7 @@ def test_overtaken_event_does_not_take_the_lock_for_restarts() -> None:
 def test_event_that_is_overtaken_in_the_gate_removes_no_member(monkeypatch: pytest.MonkeyPatch) -> None:
     world = FakeStack()
     members = world.create_cluster(3)
-    monkeypatch.setattr(Gate, "admit", lambda *_: take_over_stack_lock(world))
+    monkeypatch.setattr(DisruptionGate, "admit", lambda *_: take_over_stack_lock(world))
     with pytest.raises(Overtaken):
         world.send_cluster_event(members[:2], "update")
     assert len(world.etcd.voters) == 3

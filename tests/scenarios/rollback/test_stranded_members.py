@@ -15,7 +15,7 @@ import pytest
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS
 from etcd_resize.errors import Refused, Unreached
-from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
+from etcd_resize.etcd.proxy_client import ProxyClient, ProxyGateway
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.records import RecoveryRecord, State
 from tests.support.fakes.builders import events
@@ -129,8 +129,8 @@ def test_rollback_does_not_trust_a_member_list_without_a_quorum(monkeypatch: pyt
     world, added = grow_and_begin_rollback("false", "false")
     view = world.stack().connect(world.stack().state).view()
     stale = replace(view, members=view.members[:1], has_quorum=False)
-    monkeypatch.setattr(Gateway, "view", lambda _: stale)
-    monkeypatch.setattr(Gateway, "view_with_statuses", lambda *_: (stale, {}))
+    monkeypatch.setattr(ProxyGateway, "view", lambda _: stale)
+    monkeypatch.setattr(ProxyGateway, "view_with_statuses", lambda *_: (stale, {}))
     finish_rollback(world, added)
     assert are_protected(world, added)
 

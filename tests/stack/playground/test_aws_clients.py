@@ -22,7 +22,7 @@ from etcd_resize.aws.multipart import PART_BYTES, SourceObject, copy_object
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.aws.vpc import S3Endpoints
 from etcd_resize.errors import Overtaken, Refused, Retryable
-from etcd_resize.gate import LEASE_SECONDS, Gate, LockHeld, LockStore
+from etcd_resize.gate import LEASE_SECONDS, DisruptionGate, LockHeld, LockStore
 from etcd_resize.handlers.network import reconcile_s3_endpoints
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, State, StoredSettings
@@ -136,8 +136,8 @@ def test_function_and_command_exclude_each_other_even_after_a_holder_times_out(
     assert first.write_restart_lock(PREFIX, RestartLock(1.0))
     assert not second.write_restart_lock(PREFIX, RestartLock(2.0))
     aws.client("s3").put_object(Bucket=name, Key=f"{PREFIX}/restarts.json", Body=b"damaged")
-    with Gate(second, PREFIX, clock, "the second") as later:
-        with Gate(first, PREFIX, clock, "the first") as earlier:
+    with DisruptionGate(second, PREFIX, clock, "the second") as later:
+        with DisruptionGate(first, PREFIX, clock, "the first") as earlier:
             assert earlier.reserve(step)
             with pytest.raises(LockHeld, match="the first"):
                 later.reserve(step)

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.aws.bucket import StateStore
 from etcd_resize.errors import Overtaken, Retryable
-from etcd_resize.gate import Gate, LockHeld
+from etcd_resize.gate import DisruptionGate, LockHeld
 from etcd_resize.model.records import State
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.safety import Verdict
@@ -25,8 +25,8 @@ def open_store(s3: FakeS3) -> StateStore:
     return StateStore("bucket", client=s3)
 
 
-def create_gate(s3: FakeS3, holder: str) -> Gate:
-    return Gate(open_store(s3), STATE_PREFIX, FakeClock(), holder)
+def create_gate(s3: FakeS3, holder: str) -> DisruptionGate:
+    return DisruptionGate(open_store(s3), STATE_PREFIX, FakeClock(), holder)
 
 
 @pytest.mark.parametrize("exists", [False, True])

@@ -21,7 +21,7 @@ from etcd3 import etcdrpc
 
 from etcd_resize.errors import LearnerBehind, Refused, Retryable
 from etcd_resize.etcd import proxy_operations
-from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
+from etcd_resize.etcd.proxy_client import ProxyClient, ProxyGateway
 from etcd_resize.handlers.etcd_proxy import ROUTES, EtcdProxy
 from etcd_resize.instance.agent import AgentClient
 from etcd_resize.model.formats.serialization import to_dict
@@ -85,7 +85,7 @@ class Environment:
         )
         self.invocations: list[dict[str, Any]] = []
         self.client = ProxyClient(self._invoke, clock)
-        self.gateway: Gateway = self.client.connect(self.urls, None, User("root", "password"))
+        self.gateway: ProxyGateway = self.client.connect(self.urls, None, User("root", "password"))
 
     def _invoke(self, event: Mapping[str, Any], timeout: float) -> Mapping[str, Any]:
         response = self.proxy.handle_request(to_dict(event))

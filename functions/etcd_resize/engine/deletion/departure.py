@@ -11,7 +11,7 @@ from collections.abc import Collection
 from etcd_resize.aws import call_with_retries
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.model.membership import (
     HEALTH_KEY,
     NOSPACE_ALARM,
@@ -34,7 +34,7 @@ class DepartedMemberAlarms:
     quotas are known, and the plan of the resize disarms the alarm instead.
     """
 
-    def __init__(self, gateway: Gateway, clock: Clock) -> None:
+    def __init__(self, gateway: ProxyGateway, clock: Clock) -> None:
         self._gateway = gateway
         self._clock = clock
         self._own_ids: set[int] = set()

@@ -9,7 +9,7 @@ from typing import Any
 from etcd_resize.aws.bucket import KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.ec2 import Instances
 from etcd_resize.engine.services import Services
-from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
+from etcd_resize.etcd.proxy_client import ProxyClient, ProxyGateway
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.stacks.stack import FakeStack
 
@@ -24,12 +24,12 @@ MUTATING_CALLS = {
         Instances.protect,
         Instances.unprotect,
         ProxyClient.send_command,
-        Gateway.copy,
-        Gateway.add_learner,
-        Gateway.promote,
-        Gateway.remove,
-        Gateway.move_leader,
-        Gateway.publish,
+        ProxyGateway.copy,
+        ProxyGateway.add_learner,
+        ProxyGateway.promote,
+        ProxyGateway.remove,
+        ProxyGateway.move_leader,
+        ProxyGateway.publish,
     )
 }
 """The names of the calls with which the function changes external state.
