@@ -24,7 +24,7 @@ from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.planning.deletion.departure import DeparturePlan, may_be_shared, plan_departure
 from etcd_resize.planning.deletion.last_snapshot import DeletionPlan, list_snapshot_candidates, plan_deletion
-from etcd_resize.planning.deletion.stakes import DeletionEvidence, collect_earlier_releases
+from etcd_resize.planning.deletion.stakes import DeletionEvidence, collect_earlier_waivers
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin
 from etcd_resize.planning.recovery.standing import get_replacing_recovery
@@ -177,7 +177,7 @@ def _add_instances_and_snapshots(
         evidence,
         assessment=assess_cluster(health, instances),
         snapshots=tuple(RecoverySource("", uri, _estimate_revision(uri, uris)) for uri in uris),
-        earlier_releases=collect_earlier_releases(state) if state else {},
+        earlier_waivers=collect_earlier_waivers(state) if state else {},
         replacing_recovery=get_replacing_recovery(state) if state else None,
         saves_without_quorum=evidence.destroys_user_data
         and release >= FIRST_RELEASE_THAT_SAVES_WITHOUT_QUORUM,

@@ -86,7 +86,7 @@ def list_remaining_instances(account: Account, stack: Stack) -> list[MemberInsta
 def find_unsaved_instances(
     account: Account, stack: Stack, attempt: Attempt | None = None, consent: Consent | None = None
 ) -> list[MemberInstance]:
-    """Return the remaining instances whose data the gate does not release."""
+    """Return the remaining instances whose data the gate does not waive."""
     instances = list_remaining_instances(account, stack)
     if not instances:
         return []
@@ -146,13 +146,13 @@ def _add_deletion(
         verdict = attempt.verdict if stored is None else stored
         return replace(
             copy,
-            is_no_member=instance.address not in state.addresses and bool(verdict.releases),
-            current_release=verdict.find_release(instance.id),
+            is_no_member=instance.address not in state.addresses and bool(verdict.waivers),
+            current_waiver=verdict.find_waiver(instance.id),
         )
 
     if saved_at is None or may_have_accepted_write(instance, state, since=saved_at):
         return replace(copy, may_have_later_writes=True)
-    return replace(copy, is_saved=stored is not None and instance.id in stored.list_released(SAVED))
+    return replace(copy, is_saved=stored is not None and instance.id in stored.list_waived(SAVED))
 
 
 def find_last_snapshot_time(state: State, uris: Iterable[str]) -> float | None:

@@ -2,8 +2,8 @@
 
 The functions and the command share this gate. A step passes it in two stages:
 
-1. ``DisruptionGate.reserve`` acquires the lock. Evidence from before that moment is outdated, because the previous holder may
-   have changed the cluster since. The caller then observes the cluster again, and decides again.
+1. ``DisruptionGate.reserve`` acquires the lock. Evidence from before that moment is outdated, because the previous
+   holder may have changed the cluster since. The caller then observes the cluster again, and decides again.
 2. ``DisruptionGate.admit`` asks the safety rule, and renews the lock. The step must follow immediately.
 
 The lock only has to bridge the time between a check and the visible effect of its step. From then on, the safety rule

@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from etcd_resize.model.formats.serialization import json_keys
+
 Reason = Literal["saved", "no-newer", "gone", "damaged", "given-up"]
 """The reasons for which data may be discarded. There is no other."""
 SAVED: Final = "saved"
@@ -24,7 +26,7 @@ GIVEN_UP: Final = "given-up"
 
 
 @dataclass(frozen=True)
-class Release:
+class Waiver:
     """The permission to discard the data of one instance, or to pass over one snapshot."""
 
     key: str
@@ -34,20 +36,21 @@ class Release:
     """The revision of the data, or 0 if it is unknown."""
 
 
+@json_keys(waivers="releases")
 @dataclass(frozen=True)
 class DataVerdict:
     """The data that an operation may discard, each with its reason."""
 
-    releases: tuple[Release, ...] = ()
+    waivers: tuple[Waiver, ...] = ()
 
-    def find_release(self, key: str) -> Release | None:
+    def find_waiver(self, key: str) -> Waiver | None:
         """Return the permission to discard the data of this instance or snapshot, or None if there is none."""
-        return next((release for release in self.releases if release.key == key), None)
+        return next((waiver for waiver in self.waivers if waiver.key == key), None)
 
-    def list_released(self, reason: Reason) -> tuple[str, ...]:
-        """Return the instances and the snapshots that are released for this reason."""
-        return tuple(release.key for release in self.releases if release.reason == reason)
+    def list_waived(self, reason: Reason) -> tuple[str, ...]:
+        """Return the instances and the snapshots that are waived for this reason."""
+        return tuple(waiver.key for waiver in self.waivers if waiver.reason == reason)
 
     def without(self, key: str) -> DataVerdict:
-        """Return a copy that no longer releases this instance, because it is about to receive other data."""
-        return DataVerdict(tuple(release for release in self.releases if release.key != key))
+        """Return a copy that has no waiver for this instance, because it is about to receive other data."""
+        return DataVerdict(tuple(waiver for waiver in self.waivers if waiver.key != key))

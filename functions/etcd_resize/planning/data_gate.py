@@ -23,7 +23,7 @@ from etcd_resize.model.data_verdict import (
     SAVED,
     DataVerdict,
     Reason,
-    Release,
+    Waiver,
 )
 
 
@@ -42,7 +42,7 @@ class DataCopy:
     is_diverged: bool = False
     """Whether the data may belong to another history than the kept data, so that their revisions do not compare."""
     may_have_later_writes: bool = False
-    """Whether the instance may have accepted writes since ``earlier_release``, or since a quorum's snapshot."""
+    """Whether the instance may have accepted writes since ``earlier_waiver``, or since a quorum's snapshot."""
     is_revision_pending: bool = False
     """Whether the instance reports its revision only after its etcd has stopped, as those of release 0.5 do."""
     is_saved: bool = False
@@ -58,9 +58,9 @@ class DataCopy:
     """Whether the instance has left its cluster, or has never joined it."""
     is_unused_or_shared: bool = False
     """Whether the creation of its cluster has failed, or that cluster goes on with the members of another owner."""
-    current_release: Release | None = None
+    current_waiver: Waiver | None = None
     """The verdict that this very operation has reached about the data, in a function or in its preview."""
-    earlier_release: Release | None = None
+    earlier_waiver: Waiver | None = None
     """The stored verdict of an earlier step about this data, if the instance has received no other data since."""
     problem: str = ""
     """Why the data cannot be read or saved. This and ``remedy`` only serve the message."""
@@ -115,9 +115,9 @@ class DataJudgement:
     """The data for whose loss there is no reason. The operation may go on only if this is empty."""
 
     def __str__(self) -> str:
-        released = (f"{release.key} is {release.reason}" for release in self.verdict.releases)
+        waived = (f"{waiver.key} is {waiver.reason}" for waiver in self.verdict.waivers)
         blocking = (f"{copy.key} must be kept" for copy in self.blocking)
-        return "judge the data: " + ("; ".join((*released, *blocking)) or "none is discarded")
+        return "judge the data: " + ("; ".join((*waived, *blocking)) or "none is discarded")
 
 
 def judge_data(copies: Iterable[DataCopy], kept: KeptData, consent: Consent) -> DataJudgement:
@@ -125,17 +125,17 @@ def judge_data(copies: Iterable[DataCopy], kept: KeptData, consent: Consent) -> 
 
     A copy whose revision is pending is in neither group, because the gate is asked again after the stop.
     """
-    releases = []
+    waivers = []
     blocking = []
     for copy in copies:
         if copy.is_revision_pending:
             continue
         if reason := _find_reason(copy, kept, consent):
-            releases.append(Release(copy.key, reason, _get_final_revision(copy)))
+            waivers.append(Waiver(copy.key, reason, _get_final_revision(copy)))
         else:
             blocking.append(copy)
 
-    return DataJudgement(DataVerdict(tuple(releases)), tuple(blocking))
+    return DataJudgement(DataVerdict(tuple(waivers)), tuple(blocking))
 
 
 def _find_reason(copy: DataCopy, kept: KeptData, consent: Consent) -> Reason | None:
@@ -173,26 +173,26 @@ def _find_reason_in_copy(copy: DataCopy) -> Reason | None:
     """Return the reason that holds for a copy whatever is kept."""
     if copy.is_damaged:
         return DAMAGED
-    if copy.current_release:
-        return copy.current_release.reason
-    if copy.earlier_release and _still_holds(copy.earlier_release, copy):
-        return copy.earlier_release.reason
+    if copy.current_waiver:
+        return copy.current_waiver.reason
+    if copy.earlier_waiver and _still_holds(copy.earlier_waiver, copy):
+        return copy.earlier_waiver.reason
 
     # A stopped instance shows that somebody has been at work, so its cluster may be in use after all.
     is_dispensable = copy.is_unused_or_shared and not copy.is_stopped
     return NO_NEWER if copy.is_no_member or is_dispensable else None
 
 
-def _still_holds(release: Release, copy: DataCopy) -> bool:
+def _still_holds(waiver: Waiver, copy: DataCopy) -> bool:
     """Return whether a stored verdict stands. A comparison does not, because the kept data may have been lost since."""
-    has_taken_writes = copy.may_have_later_writes or 0 < release.revision < copy.revision
-    return release.reason != NO_NEWER and not has_taken_writes
+    has_taken_writes = copy.may_have_later_writes or 0 < waiver.revision < copy.revision
+    return waiver.reason != NO_NEWER and not has_taken_writes
 
 
 def _get_final_revision(copy: DataCopy) -> int:
     """Return the highest revision that a copy can have, or 0. A silent instance still has the one that was stored."""
     if copy.is_revision_lower_bound:
         return 0
-    if copy.revision or copy.may_have_later_writes or not copy.earlier_release:
+    if copy.revision or copy.may_have_later_writes or not copy.earlier_waiver:
         return copy.revision
-    return copy.earlier_release.revision
+    return copy.earlier_waiver.revision

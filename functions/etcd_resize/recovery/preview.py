@@ -83,7 +83,7 @@ class RecoveryPreviewer:
         consent = build_consent(self._request, state)
         abandoned = set(consent.abandoned)
         if terms.has_quorum:
-            abandoned &= set(verdict.list_released(GIVEN_UP))
+            abandoned &= set(verdict.list_waived(GIVEN_UP))
         lost = {*consent.given_up, *abandoned}
 
         return replace(

@@ -69,7 +69,7 @@ def test_rebooted_survivor_is_saved_beside_the_newest_snapshot_and_is_not_stoppe
     assert not world.hosts[survivor].machine.stopped
 
     verdict = world.state.deletion_verdict
-    assert (verdict.list_released(SAVED), len(verdict.list_released(GONE))) == ((survivor,), 2)
+    assert (verdict.list_waived(SAVED), len(verdict.list_waived(GONE))) == ((survivor,), 2)
 
 
 @pytest.mark.parametrize("arrange", [reboot_survivor, situations.split_member_off])

@@ -126,7 +126,7 @@ def test_snapshot_from_a_quorum_covers_a_stopped_member() -> None:
     run(world, format_restore(world)).check_exit_status()
 
     assert writes <= world.collect_kept_writes()
-    assert world.state.recovery.verdict.list_released(SAVED) == (stopped,)
+    assert world.state.recovery.verdict.list_waived(SAVED) == (stopped,)
 
 
 def test_restore_refuses_beside_a_diverged_member_until_repair_has_saved_it() -> None:
@@ -212,8 +212,8 @@ def test_verdict_is_stored_by_instance_and_ends_when_the_member_rejoins() -> Non
     recover_without_replacements(world, ["etcd-5"])
 
     verdict = world.state.recovery.verdict
-    assert verdict.list_released(GIVEN_UP) == (get_instance(world, 5),)
-    assert verdict.find_release(get_instance(world, 4)) is None
+    assert verdict.list_waived(GIVEN_UP) == (get_instance(world, 5),)
+    assert verdict.find_waiver(get_instance(world, 4)) is None
 
 
 def test_undeclared_outage_of_a_zone_needs_two_commands_and_one_minute_of_retries() -> None:

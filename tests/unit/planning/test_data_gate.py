@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.model.data_verdict import DAMAGED, GIVEN_UP, GONE, NO_NEWER, SAVED, Release
+from etcd_resize.model.data_verdict import DAMAGED, GIVEN_UP, GONE, NO_NEWER, SAVED, Waiver
 from etcd_resize.planning.data_gate import Consent, DataCopy, KeptData, judge_data
 
 SILENT = DataCopy("i-1", "etcd-1", problem="it does not answer")
@@ -17,9 +17,9 @@ NO_CONSENT = Consent()
 
 def find_reason(copy: DataCopy, kept: KeptData = KEPT, consent: Consent = NO_CONSENT) -> str | None:
     judgement = judge_data([copy], kept, consent)
-    release = judgement.verdict.find_release(copy.key)
-    assert judgement.blocking == (() if release else (copy,))
-    return release.reason if release else None
+    waiver = judgement.verdict.find_waiver(copy.key)
+    assert judgement.blocking == (() if waiver else (copy,))
+    return waiver.reason if waiver else None
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ def test_only_evidence_releases_data(copy: DataCopy, reason: str | None) -> None
     assert find_reason(copy) == reason
 
 
-GIVEN_UP_EARLIER = replace(SILENT, earlier_release=Release("i-1", GIVEN_UP, 90))
+GIVEN_UP_EARLIER = replace(SILENT, earlier_waiver=Waiver("i-1", GIVEN_UP, 90))
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ GIVEN_UP_EARLIER = replace(SILENT, earlier_release=Release("i-1", GIVEN_UP, 90))
         (replace(SILENT, is_no_member=True, is_stopped=True), KeptData(), NO_NEWER),
         (replace(SILENT, is_unused_or_shared=True), KeptData(), NO_NEWER),
         (replace(SILENT, is_unused_or_shared=True, is_stopped=True), KeptData(), None),
-        (replace(SILENT, current_release=Release("i-1", NO_NEWER)), KeptData(), NO_NEWER),
+        (replace(SILENT, current_waiver=Waiver("i-1", NO_NEWER)), KeptData(), NO_NEWER),
     ],
 )
 def test_named_facts_decide(copy: DataCopy, kept: KeptData, reason: str | None) -> None:
@@ -65,7 +65,7 @@ def test_named_facts_decide(copy: DataCopy, kept: KeptData, reason: str | None) 
 
 def test_pending_revision_is_neither_released_nor_refused() -> None:
     judgement = judge_data([replace(SILENT, is_revision_pending=True)], KEPT, NO_CONSENT)
-    assert (judgement.verdict.releases, judgement.blocking) == ((), ())
+    assert (judgement.verdict.waivers, judgement.blocking) == ((), ())
 
 
 def test_unknown_revision_is_not_older_than_nothing() -> None:
@@ -94,16 +94,16 @@ def test_abandoning_holds_only_while_the_instance_is_out_of_reach() -> None:
 
 
 def test_stored_verdict_stands_but_a_stored_comparison_is_repeated() -> None:
-    assert find_reason(replace(SILENT, earlier_release=Release("i-1", GIVEN_UP))) == GIVEN_UP
+    assert find_reason(replace(SILENT, earlier_waiver=Waiver("i-1", GIVEN_UP))) == GIVEN_UP
 
-    compared = replace(SILENT, earlier_release=Release("i-1", NO_NEWER, 100))
+    compared = replace(SILENT, earlier_waiver=Waiver("i-1", NO_NEWER, 100))
     assert find_reason(compared) == NO_NEWER
     assert find_reason(compared, KeptData(99)) is None
     assert find_reason(replace(compared, revision=101)) is None
 
 
 def test_stored_verdict_does_not_cover_later_writes() -> None:
-    saved = replace(SILENT, earlier_release=Release("i-1", SAVED, 150))
+    saved = replace(SILENT, earlier_waiver=Waiver("i-1", SAVED, 150))
     assert find_reason(replace(saved, revision=150)) == SAVED
     assert find_reason(replace(saved, revision=151)) is None
 

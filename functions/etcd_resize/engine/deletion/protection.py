@@ -285,7 +285,7 @@ def may_have_foreign_members(stack: ManagedStack) -> bool:
 def save_data_and_unprotect_instances(executor: StepExecutor, save_data: Callable[[], SavedData]) -> None:
     """Save the cluster's data, and turn off termination protection so that the instances can be deleted.
 
-    ``save_data`` asks the data gate, and raises an error unless that releases every instance. The deletion is also
+    ``save_data`` asks the data gate, and raises an error unless that waives all data. The deletion is also
     refused if a recovery is unfinished, or if an update has caused it.
     """
     stack = executor.stack

@@ -1,4 +1,4 @@
-"""Record why a source could not be used, and word the refusals for the data that the gate does not release."""
+"""Record why a source could not be used, and word the refusals for the data that the gate does not waive."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.aws.instances import MemberInstance
-from etcd_resize.model.data_verdict import GIVEN_UP, GONE, SAVED, Release
+from etcd_resize.model.data_verdict import GIVEN_UP, GONE, SAVED, Waiver
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.health.report import (
     HealthReport,
@@ -182,7 +182,7 @@ def test_revision_of_an_abandoned_member_does_not_count() -> None:
     assessment = assess_cluster(replace(report, members=report.members[:3], abandoned=("etcd-4",)))
     assessment = replace(assessment, quorum=assess(SURVIVOR).quorum)
     evidence = {"saved": (SNAPSHOT,), "seen_revisions": {"10.0.0.4": 99}}
-    assert find_refusal(assessment, **evidence, earlier_releases={"i-4": Release("i-4", GIVEN_UP)}) == ""
+    assert find_refusal(assessment, **evidence, earlier_waivers={"i-4": Waiver("i-4", GIVEN_UP)}) == ""
     assert find_refusal(assessment, **evidence) == "snapshot"
 
 
@@ -208,14 +208,14 @@ def test_member_that_moves_on_after_it_was_saved_refuses() -> None:
 
 def test_verdict_has_a_reason_for_each_instance() -> None:
     verdict = plan("60 40 terminated terminated terminated", snapshots=(SNAPSHOT,)).verdict
-    reasons = [(release.key, release.reason) for release in verdict.releases]
+    reasons = [(waiver.key, waiver.reason) for waiver in verdict.waivers]
     assert reasons == [("i-1", SAVED), ("i-2", SAVED), ("i-3", GONE), ("i-4", GONE), ("i-5", GONE)]
 
 
 def test_quorum_covers_a_silent_member_without_an_upload() -> None:
     covered = plan("serving serving serving rebooted silent")
     assert (covered.uploads, covered.refusal) == ((), None)
-    assert covered.verdict.list_released(SAVED) == ("i-1", "i-2", "i-3", "i-4", "i-5")
+    assert covered.verdict.list_waived(SAVED) == ("i-1", "i-2", "i-3", "i-4", "i-5")
 
 
 @pytest.mark.parametrize(("member", "refusal"), [("rebooted", ""), ("silent", "split"), ("stopped", "split")])
@@ -255,7 +255,7 @@ def test_rebooted_survivor_is_read_and_uploaded_if_it_is_newer(
 
 def test_file_of_a_member_that_may_serve_is_not_uploaded() -> None:
     hidden = plan("rebooted rebooted rebooted", saved=(SNAPSHOT,), disks={"i-1": DiskReading(50)})
-    assert (hidden.uploads, hidden.verdict.releases) == ((), ())
+    assert (hidden.uploads, hidden.verdict.waivers) == ((), ())
 
 
 @pytest.mark.parametrize(("seconds", "refusal"), [(100, "starting"), (500, "")])

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.model.data_verdict import GIVEN_UP, NO_NEWER, DataVerdict, Release
+from etcd_resize.model.data_verdict import GIVEN_UP, NO_NEWER, DataVerdict, Waiver
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.instance_status import (
     READY,
@@ -132,8 +132,8 @@ def test_first_member_of_a_restore_without_a_bump_has_another_history(
     assert describe(replace(RUNNING, version=version), state=state).is_diverged == is_diverged
 
 
-RELEASE = Release(FIRST.instance, GIVEN_UP)
-WAITING = RecoveryRecord(1, phase=REPLACING, started_at=50.0, verdict=DataVerdict((RELEASE,)))
+WAIVER = Waiver(FIRST.instance, GIVEN_UP)
+WAITING = RecoveryRecord(1, phase=REPLACING, started_at=50.0, verdict=DataVerdict((WAIVER,)))
 
 
 @pytest.mark.parametrize(
@@ -159,7 +159,7 @@ def test_verdict_lapses_if_the_instance_may_have_run_before_any_new_cluster(
     copy = describe(
         ec2_state=ec2_state, state=State(members=MEMBERS, recovery=recovery), launched_at=launched_at
     )
-    assert copy == expect(earlier_release=RELEASE, **facts)
+    assert copy == expect(earlier_waiver=WAIVER, **facts)
 
 
 @pytest.mark.parametrize(
@@ -188,8 +188,8 @@ def test_quorum_is_readable_only_through_a_majority_or_all_of_its_members(
 
 
 def test_left_behind_members_are_superseded_only_while_a_newer_cluster_has_data() -> None:
-    left = expect(earlier_release=RELEASE)
-    compared = DataCopy("i-2", "etcd-2", earlier_release=Release("i-2", NO_NEWER))
+    left = expect(earlier_waiver=WAIVER)
+    compared = DataCopy("i-2", "etcd-2", earlier_waiver=Waiver("i-2", NO_NEWER))
     current = DataCopy("i-3", "etcd-3")
 
     assert stakes.find_superseded_members([left, compared, current]) == {FIRST.name}
