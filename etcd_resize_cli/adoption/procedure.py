@@ -14,7 +14,11 @@ from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance import maintenance_operations as operations
 from etcd_resize.model.maintenance.adoption import AdoptionSurvey
 from etcd_resize.planning.adoption.old_members import find_obstacles, find_risks
-from etcd_resize_cli.adoption.preview import describe_adoption, describe_lasting_effects, describe_traffic
+from etcd_resize_cli.adoption.announcement import (
+    describe_adoption,
+    describe_lasting_effects,
+    describe_traffic,
+)
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses

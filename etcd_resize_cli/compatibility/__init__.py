@@ -22,7 +22,7 @@ The following special cases cannot be separated. Each is a branch of code that c
   and ``subcommands.restore`` recognize a stack that has disowned its cluster. ``cloud.functions.report_parser``,
   ``diagnosis.checks.divergence``, ``diagnosis.checks.quorum`` and ``subcommands.stack_changes`` handle a split brain
   that the old functions do not examine. ``deployment.parameters`` removes punctuation from ``EtcdOptions``.
-- Release 0.12 and earlier: ``deletion.last_snapshot`` predicts what the older functions do in a deletion.
+- Release 0.12 and earlier: ``deletion.forecast`` predicts what the older functions do in a deletion.
 - All releases: ``manual`` accepts the paths of pages that have moved.
 - Any release that lacks a feature: ``cloud.cloudformation.stacks``, ``deployment.terraform`` and
   ``diagnosis.output.prefixes`` ask the user to deploy the current release first.

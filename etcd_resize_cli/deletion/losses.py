@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.recovery import snapshot_names
-from etcd_resize.planning.deletion.last_snapshot import DeletionPlan, list_comparable_members
+from etcd_resize.planning.deletion.deletion_plan import DeletionPlan, list_comparable_members
 from etcd_resize.planning.health.assessment import Assessment, Condition, Role, join_names
 from etcd_resize.planning.safety import Risk, judge_stop
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deletion import saved_data, unsaved_data
-from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
+from etcd_resize_cli.deletion.forecast import DeletionForecast
 
 
 def describe_losses(

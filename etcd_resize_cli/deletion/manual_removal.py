@@ -11,7 +11,7 @@ from etcd_resize.model.records import State
 from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize.planning.network.advertised_urls import select_remote_urls
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
-from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
+from etcd_resize_cli.deletion.forecast import DeletionForecast
 
 COST_OF_REMAINING_VOTERS = (
     "A member that has not been removed still counts as a voter,"

@@ -21,8 +21,8 @@ from etcd_resize.model.forced_deletion import ForcedDeletion
 from etcd_resize.model.health.report import UNAVAILABLE
 from etcd_resize.model.records import State
 from etcd_resize.planning.data_gate import Consent
+from etcd_resize.planning.deletion.deletion_plan import find_threat_to_foreign_voters
 from etcd_resize.planning.deletion.departure import plan_departure
-from etcd_resize.planning.deletion.last_snapshot import find_threat_to_foreign_voters
 from etcd_resize.planning.health.assessment import Assessment, join_names
 from etcd_resize.planning.safety import Risk, judge_stop
 from etcd_resize_cli.cloud.cloudformation.retained_resources import build_retain_option
@@ -37,7 +37,6 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.deletion import (
     borrowing,
-    last_snapshot,
     leftover_records,
     losses,
     manual_steps,
@@ -46,8 +45,13 @@ from etcd_resize_cli.deletion import (
     unsaved_data,
 )
 from etcd_resize_cli.deletion.declaration import read_declaration
-from etcd_resize_cli.deletion.last_snapshot import DeletionForecast
-from etcd_resize_cli.deletion.preview import DeletionPreview, get_terms
+from etcd_resize_cli.deletion.deletion_terms import DeletionPreview, get_terms
+from etcd_resize_cli.deletion.forecast import (
+    DeletionForecast,
+    forecast_deletion,
+    list_remaining_resources,
+    take_trial_snapshot,
+)
 from etcd_resize_cli.deletion.running_update import require_no_running_update
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
@@ -161,7 +165,7 @@ class _Deletion:
             return self._check_after_failed_deletion()
         if self._stack.status == StackStatus.DELETE_IN_PROGRESS:
             return DeletionForecast(is_followed=False)
-        forecast = last_snapshot.forecast_deletion(self._account, self._stack)
+        forecast = forecast_deletion(self._account, self._stack)
         _require_no_foreign_voters(self._stack, forecast.assessment)
         if self._retained_cluster and self._stack.was_created:
             forecast = replace(forecast, obstacle=_describe_retained_cluster(self._retained_cluster))
@@ -181,11 +185,11 @@ class _Deletion:
         stack = self._stack
 
         forecast = DeletionForecast()
-        remaining = last_snapshot.list_remaining_resources(account, stack)
+        remaining = list_remaining_resources(account, stack)
         # The function of release 0.10 takes no second snapshot after it has accepted a deletion.
         gets_event = {"Cluster", "Provider", "Inside", "Watch"} <= remaining and not self._retained_cluster
         if gets_event and not _has_stack_accepted_deletion(account, stack):
-            forecast = last_snapshot.forecast_deletion(account, stack)
+            forecast = forecast_deletion(account, stack)
             _require_no_foreign_voters(stack, forecast.assessment)
             if forecast.departure_refusal and not self._force:
                 self._require_no_refusal(forecast)
@@ -240,7 +244,7 @@ class _Deletion:
     def _take_trial_snapshot(self) -> str:
         """Take a trial snapshot. Return the error message, or an empty string on success."""
         with self._console.status("taking a trial snapshot before the deletion"):
-            return last_snapshot.take_trial_snapshot(self._account, self._stack)
+            return take_trial_snapshot(self._account, self._stack)
 
     def _require_no_refusal(self, forecast: DeletionForecast) -> None:
         """Raise CommandError if the functions would refuse the deletion, and say what to do instead."""

@@ -20,7 +20,7 @@ PACKAGES = ("functions/etcd_resize", "etcd_resize_cli")
 DEFAULT_MODULES = (
     "gate.py",
     "planning/admission.py",
-    "planning/deletion/last_snapshot.py",
+    "planning/deletion/deletion_plan.py",
     "planning/deletion/departure.py",
     "planning/disruptions.py",
     "planning/recovery/fencing.py",

@@ -20,7 +20,7 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.console import create_console
-from etcd_resize_cli.deletion import last_snapshot
+from etcd_resize_cli.deletion import forecast
 from etcd_resize_cli.deployment.checks import upgrade_checks
 from tests.support.account.clusters import create_account
 from tests.support.account.fake_account import FakeAccount
@@ -117,7 +117,7 @@ def test_a_call_ends_although_its_progress_cannot_be_read(
 def test_checks_that_protect_data_still_refuse(error: Exception) -> None:
     account = create_account_without_health_report(create_stack(1), error).connect()
     with pytest.raises(type(error)):
-        last_snapshot.forecast_deletion(account, get_cluster_stack(account, "etcd"))
+        forecast.forecast_deletion(account, get_cluster_stack(account, "etcd"))
     with pytest.raises(type(error)):
         upgrade_checks.check_v2_api_unused(account, STACK, "3.6.17", print)
 

@@ -78,8 +78,8 @@ def test_the_last_snapshot_comes_from_another_member_if_its_source_dies(
 def test_deletion_without_a_quorum_saves_the_survivor(
     stack: ProcessStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("etcd_resize.resources.last_snapshot.QUORUM_TIMEOUT_SECONDS", 0.0)
-    monkeypatch.setattr("etcd_resize.resources.last_snapshot.SILENCE_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("etcd_resize.resources.deletion_snapshot.QUORUM_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("etcd_resize.resources.deletion_snapshot.SILENCE_TIMEOUT_SECONDS", 0.0)
     stack.resize(2)
     with closing(EtcdClient(stack.endpoints)) as client:
         client.measure_write_latency(

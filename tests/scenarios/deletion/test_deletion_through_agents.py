@@ -13,7 +13,7 @@ from etcd_resize.model.data_verdict import GONE, SAVED
 from etcd_resize.model.forced_deletion import VALIDITY_SECONDS, ForcedDeletion
 from etcd_resize.model.membership import HEALTH_KEY, Identity, Member
 from etcd_resize.model.recovery import snapshot_names
-from etcd_resize.resources.last_snapshot import QUORUM_TIMEOUT_SECONDS
+from etcd_resize.resources.deletion_snapshot import QUORUM_TIMEOUT_SECONDS
 from etcd_resize_cli.deletion.manual_steps import RESCUE_PAGE
 from tests.support.fakes.builders import events
 from tests.support.fakes.recovery.mishaps import Mishap

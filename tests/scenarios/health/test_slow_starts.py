@@ -14,7 +14,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.etcd.client.maintenance import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
-from etcd_resize.resources.last_snapshot import POLL_INTERVAL_SECONDS
+from etcd_resize.resources.deletion_snapshot import POLL_INTERVAL_SECONDS
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError

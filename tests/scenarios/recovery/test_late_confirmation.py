@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from etcd_resize.model.records import State
-from etcd_resize.recovery.preview import RecoveryPreviewer
+from etcd_resize.recovery.dry_run import RecoveryPreviewer
 from tests.support.account.late_answers import OUTDATED, confirm_late, read_late_refusal
 from tests.support.account.terminal import create_late_terminal
 from tests.support.fakes.recovery.recovery_stacks import request_recovery

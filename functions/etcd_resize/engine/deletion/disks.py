@@ -15,7 +15,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.recovery import snapshot_names
-from etcd_resize.planning.deletion.last_snapshot import Upload
+from etcd_resize.planning.deletion.deletion_plan import Upload
 from etcd_resize.planning.deletion.stakes import DiskReading, describe_unreadable_disk
 
 RESERVE_SECONDS = 60.0

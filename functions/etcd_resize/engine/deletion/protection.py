@@ -39,8 +39,8 @@ from etcd_resize.model.records import (
     State,
 )
 from etcd_resize.planning.access.users import find_root_only_key_ranges
+from etcd_resize.planning.deletion.deletion_plan import UNFINISHED_RECOVERY
 from etcd_resize.planning.deletion.departure import may_be_shared
-from etcd_resize.planning.deletion.last_snapshot import UNFINISHED_RECOVERY
 from etcd_resize.planning.health.assessment import assess_view
 
 PROTECTION_RESERVE_SECONDS = 90.0

@@ -28,7 +28,7 @@ TRANSIENT_ERRORS = {"Rate exceeded", "sufficient … capacity in the Availabilit
 FUNCTIONS_THAT_ADVISE_DELETION = {
     "compatibility/takeover.py": "It names another stack, which has only one member of the cluster.",
     "errors.py": "It defines the remedy for a failed deletion.",
-    "planning/deletion/last_snapshot.py": "It finishes a deletion.",
+    "planning/deletion/deletion_plan.py": "It finishes a deletion.",
     "planning/network/vpc.py": "It refuses the creation of a top-level stack.",
 }
 ALL_MESSAGES = [pattern for advice in AWS_ERROR_ADVICE for pattern in advice.patterns]

@@ -22,8 +22,8 @@ from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.planning.deletion.deletion_plan import DeletionPlan, list_snapshot_candidates, plan_deletion
 from etcd_resize.planning.deletion.departure import DeparturePlan, may_be_shared, plan_departure
-from etcd_resize.planning.deletion.last_snapshot import DeletionPlan, list_snapshot_candidates, plan_deletion
 from etcd_resize.planning.deletion.stakes import DeletionEvidence, collect_earlier_waivers
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 from etcd_resize.planning.recovery.snapshot_lineage import replace_expired_origin

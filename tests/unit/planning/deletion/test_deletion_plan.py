@@ -21,7 +21,7 @@ from etcd_resize.model.health.report import (
 )
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery.preview import RecoverySource
-from etcd_resize.planning.deletion.last_snapshot import (
+from etcd_resize.planning.deletion.deletion_plan import (
     DeletionPlan,
     Upload,
     list_snapshot_candidates,

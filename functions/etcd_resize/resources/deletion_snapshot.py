@@ -31,7 +31,7 @@ from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, TakeSnapshot
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.preview import UNLISTED_SNAPSHOTS, RecoverySource
-from etcd_resize.planning.deletion.last_snapshot import (
+from etcd_resize.planning.deletion.deletion_plan import (
     DeletionPlan,
     Upload,
     find_threat_to_foreign_voters,

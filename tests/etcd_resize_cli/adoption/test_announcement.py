@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.model.maintenance.adoption import AdoptionSurvey
-from etcd_resize_cli.adoption.preview import describe_adoption
+from etcd_resize_cli.adoption.announcement import describe_adoption
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 
 PARAMETERS = {"ExistingTlsBucketKey": "theirs/ca", "SnapshotCopyBucket": "copies"}
