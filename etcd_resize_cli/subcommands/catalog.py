@@ -28,6 +28,29 @@ class Output(Enum):
 
 
 @dataclass(frozen=True)
+class OwnTemplateNeeds:
+    """What a subcommand needs to work on a stack with the user's own template, which lacks the project's functions."""
+
+    size: bool = False
+    """Whether the stack must have the parameter ``ClusterSize``."""
+    output: str = ""
+    """The output that the stack must have."""
+    options: Collection[str] = ()
+    """The options with which the subcommand calls no function. One of them must be given, if there are any."""
+
+    def are_met(self, outputs: Collection[str], arguments: Collection[str], *, has_size: bool) -> bool:
+        """Return whether the subcommand works with these arguments, on a stack with these outputs."""
+        if self.size and not has_size:
+            return False
+        if self.output and self.output not in outputs:
+            return False
+        return not self.options or any(option in arguments for option in self.options)
+
+
+_READS_ONLY_THE_BUCKET = OwnTemplateNeeds(output="SnapshotsBucket", options=("--list", "--saved"))
+
+
+@dataclass(frozen=True)
 class SubcommandSpec:
     """What the entry point must know about a subcommand. The module of the same name implements it."""
 
@@ -35,6 +58,12 @@ class SubcommandSpec:
     summary: str
     needs_stack: bool = True
     """Whether the subcommand acts on one cluster."""
+    own_template: OwnTemplateNeeds | None = None
+    """What it needs in a stack with the user's own template, or None if it refuses all such stacks."""
+    accepts_any_stack: bool = False
+    """Whether it also accepts a stack that is no cluster, such as the parent of one."""
+    replaces_template: bool = False
+    """Whether it leads to a deployment of this release's template, and so refuses a stack that the user has edited."""
     is_offline: bool = False
     """Whether the subcommand works without AWS, so that a message advises it without the global options."""
     is_recorded: bool = False
@@ -67,6 +96,7 @@ SUBCOMMANDS_BY_HELP_SECTION = {
         SubcommandSpec(
             "status",
             "check the cluster, and name the next command if something is wrong",
+            own_template=OwnTemplateNeeds(),
             output_by_option={"parameters": Output.VERBATIM, "json": Output.DATA, "by_prefix": Output.DATA},
         ),
         SubcommandSpec(
@@ -75,28 +105,48 @@ SUBCOMMANDS_BY_HELP_SECTION = {
             needs_stack=False,
             output=Output.DATA,
         ),
-        SubcommandSpec("why", "print the reason of the last failed change"),
+        SubcommandSpec(
+            "why",
+            "print the reason of the last failed change",
+            own_template=OwnTemplateNeeds(),
+            accepts_any_stack=True,
+        ),
         SubcommandSpec(
             "logs",
             "print the etcd log of a member, or the log of a function of the stack",
+            own_template=_READS_ONLY_THE_BUCKET,
             is_recorded=True,
             output=Output.DATA,
         ),
     ),
     "create, change or delete a cluster": (
-        SubcommandSpec("deploy", "create a cluster, or update it to this release", is_recorded=True),
-        SubcommandSpec("resize", "change the number of members"),
         SubcommandSpec(
-            "replace", "replace members, for a newer image or changed parameters", is_recorded=True
+            "deploy",
+            "create a cluster, or update it to this release",
+            replaces_template=True,
+            is_recorded=True,
+        ),
+        SubcommandSpec("resize", "change the number of members", own_template=OwnTemplateNeeds(size=True)),
+        SubcommandSpec(
+            "replace",
+            "replace members, for a newer image or changed parameters",
+            own_template=OwnTemplateNeeds(output="ReplaceOne"),
+            is_recorded=True,
         ),
         SubcommandSpec("upgrade", "upgrade etcd, through all versions that it requires", is_recorded=True),
         SubcommandSpec("adopt", "finish a migration: remove the old members, and take the cluster over"),
-        SubcommandSpec("delete", "delete the cluster; its snapshots stay", is_recorded=True),
+        SubcommandSpec(
+            "delete",
+            "delete the cluster; its snapshots stay",
+            own_template=OwnTemplateNeeds(),
+            is_recorded=True,
+        ),
     ),
     "connect applications": (
         SubcommandSpec(
             "connect",
             "download the shared certificate, and print the variables for etcdctl",
+            own_template=OwnTemplateNeeds(output="ClientEndpoints"),
             output=Output.VERBATIM,
             stdout_after_error=CONNECT_FAILED_SCRIPT,
         ),
@@ -110,7 +160,11 @@ SUBCOMMANDS_BY_HELP_SECTION = {
     ),
     "back up, maintain or repair a cluster": (
         SubcommandSpec(
-            "snapshot", "take a snapshot", is_recorded=True, output_by_option={"list": Output.DATA}
+            "snapshot",
+            "take a snapshot",
+            own_template=_READS_ONLY_THE_BUCKET,
+            is_recorded=True,
+            output_by_option={"list": Output.DATA},
         ),
         SubcommandSpec(
             "restore",
@@ -144,6 +198,7 @@ SUBCOMMANDS_BY_HELP_SECTION = {
         SubcommandSpec(
             "terraform",
             "upload the release, and print the stack's configuration for Terraform",
+            replaces_template=True,
             output=Output.VERBATIM,
         ),
         SubcommandSpec(

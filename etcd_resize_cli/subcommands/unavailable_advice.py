@@ -29,7 +29,6 @@ from etcd_resize_cli.subcommands.inputs import list_argument_texts
 
 MARK = "[unavailable]"
 """What replaces the program's name in an advised command, so that the command cannot be copied."""
-_TEMPLATE_REPLACING_SUBCOMMANDS = frozenset({"deploy", "terraform"})
 _STACK_SUBCOMMANDS = "|".join(name for name, spec in SUBCOMMANDS.items() if spec.needs_stack)
 _COMMAND_PATTERN = (
     rf"(?<![\w/.-])etcd-resize (?P<options>(?:--\S+ \S+ )*)(?P<subcommand>{_STACK_SUBCOMMANDS})(?![\w-])"
@@ -112,25 +111,12 @@ class _AdviceFilter:
 
 def _may_refuse(stack: Stack, subcommand: str, arguments: list[str]) -> bool:
     """Return whether a subcommand refuses a foreign stack, or has to check a stack of the project first."""
+    spec = SUBCOMMANDS[subcommand]
     if stack.kind == StackKind.OWN_TEMPLATE:
-        return not _accepts_own_template(stack, subcommand, arguments)
+        needs = spec.own_template
+        return needs is None or not needs.are_met(
+            stack.outputs, arguments, has_size=stack.parameters.has_size
+        )
     if stack.kind.is_foreign:
-        return subcommand != "why"
-    return subcommand in _TEMPLATE_REPLACING_SUBCOMMANDS
-
-
-def _accepts_own_template(stack: Stack, subcommand: str, arguments: list[str]) -> bool:
-    """Return whether a subcommand can do without the project's functions, and finds what it needs in the stack."""
-    match subcommand:
-        case "delete" | "status" | "why":
-            return True
-        case "resize":
-            return stack.parameters.has_size
-        case "connect":
-            return "ClientEndpoints" in stack.outputs
-        case "replace":
-            return "ReplaceOne" in stack.outputs
-        case "logs" | "snapshot":
-            return "SnapshotsBucket" in stack.outputs and not {"--list", "--saved"}.isdisjoint(arguments)
-        case _:
-            return False
+        return not spec.accepts_any_stack
+    return spec.replaces_template
