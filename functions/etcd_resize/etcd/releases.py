@@ -53,7 +53,7 @@ MINOR_VERSIONS = {
         # https://github.com/etcd-io/etcd/issues/20340
         first_safe=(3, 6, 4),
         known_bug="may not start again after members were replaced",
-        # etcd 3.6 reads the members from a different store, in which earlier releases have lost promotions and
+        # etcd 3.6 reads the members from a different store, in which earlier versions have lost promotions and
         # removals: https://etcd.io/blog/2025/upgrade_from_3.5_to_3.6_issue/
         # https://etcd.io/blog/2025/zombie_members_upgrade/
         min_upgrade_from=(3, 5, 26),
@@ -317,7 +317,7 @@ Kubernetes and other programs also have them. The interval of the hash check doe
 nothing on or off."""
 _FIRST_WITH_HASH_CHECK: Version = (3, 5, 5)
 _FIRST_WITH_RELIABLE_HASH_CHECK: Version = (3, 5, 10)
-"""Earlier releases can raise a false CORRUPT alarm if a member restarts during a compaction, and then refuse all
+"""Earlier versions can raise a false CORRUPT alarm if a member restarts during a compaction, and then refuse all
 writes (https://github.com/etcd-io/etcd/issues/15919)."""
 _FIRST_WITH_FEATURE_GATES: Version = (3, 6, 0)
 
