@@ -72,7 +72,7 @@ def test_snapshot_replaces_unknown_data_only_if_all_those_members_are_given_up(c
     assert (world.etcd.history, world.instances.stopped) == ([], set())
     printed = repair(world, ("etcd-2", "etcd-3"))
     assert "Writes that only etcd-2, etcd-3 had are lost." in printed
-    assert ("No member has its data" in printed, "works meanwhile" in printed) == (False, False)
+    assert ("No member can" in printed, "works meanwhile" in printed) == (False, False)
     assert count_writes(world) == 1
 
 

@@ -300,3 +300,33 @@ def test_repair_goes_on_if_the_stop_of_a_minority_hangs(
     shell.deploy([command])
     world.wait_for_healthy_voters(3)
     assert read_test_keys(world) == {b"kept", b"keen"}
+
+
+@pytest.mark.long
+def test_repair_takes_back_the_only_member_after_its_zone_has_returned(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "returns")
+    world.resize(1)
+    shell, ec2 = DocShell(world, tmp_path).use_policy("on-call"), playground.client("ec2")
+    shell.run_commands(["etcd-resize snapshot"])
+    instance = world.get_machine(1).instance
+    (zone,) = read_zone_letters(shell)
+
+    with world.inject_fault("zone-outage", f"us-east-1{zone} fail"):
+        wait_until_unreachable(world, 1)
+        assert "cannot be replaced" in shell.run_commands(["! etcd-resize repair --yes --abandon returns-1"])
+
+    world.wait_for_healthy_voters(1)
+    put_key(world, b"keep")
+
+    def is_fenced() -> bool:
+        playground.invoke_function("returns", "Watch/ClusterHealth")
+        (reservation,) = ec2.describe_instances(InstanceIds=[instance])["Reservations"]
+        return bool(reservation["Instances"][0]["State"]["Name"] == "stopped")
+
+    wait_until(is_fenced, "the health function has stopped the old cluster")
+
+    assert "takes back returns-1" in shell.run_commands(["etcd-resize repair --yes"])
+    assert world.get_machine(1).instance == instance
+    assert b"keep" in read_test_keys(world)
