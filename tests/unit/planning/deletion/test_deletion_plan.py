@@ -19,15 +19,22 @@ from etcd_resize.model.health.report import (
     ReportedMember,
     StoredMember,
 )
+from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery.preview import RecoverySource
+from etcd_resize.planning.data_gate import DataCopy
 from etcd_resize.planning.deletion.deletion_plan import (
     DeletionPlan,
     Upload,
     list_snapshot_candidates,
     plan_deletion,
 )
-from etcd_resize.planning.deletion.stakes import DeletionEvidence, DiskReading
+from etcd_resize.planning.deletion.stakes import (
+    DeletionEvidence,
+    DiskReading,
+    describe_member,
+    describe_unreadable_disk,
+)
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 
 SNAPSHOT = RecoverySource("", "s3://bucket/hourly.db", 50)
@@ -349,3 +356,83 @@ def test_data_that_an_earlier_attempt_has_saved_counts_unless_a_recovery_has_dis
     ]
     recovery = RecoveryRecord(1, started_at=datetime(2027, 1, 2, tzinfo=UTC).timestamp())
     assert list_snapshot_candidates(uris, recovery) == [uris[3], uris[2]]
+
+
+# --- The facts for the data gate ---
+
+GIVEN_UP_EARLIER = {"earlier_waivers": {"i-1": Waiver("i-1", GIVEN_UP)}}
+WAITING = RecoveryRecord(1, started_at=50.0)
+
+
+def describe_first(assessment: Assessment | str, **evidence: Any) -> DataCopy:
+    assessment = assess(assessment) if isinstance(assessment, str) else assessment
+    copy = describe_member(DeletionEvidence(assessment, **evidence), assessment.members[0])
+    return replace(copy, earlier_waiver=None, problem="")
+
+
+@pytest.mark.parametrize(
+    ("members", "evidence", "facts"),
+    [
+        ("terminated", {}, {"is_gone": True}),
+        ("terminated", {"ec2_problem": "denied"}, {}),
+        ("stopped", {}, {"is_stopped": True}),
+        (SURVIVOR, {}, {"revision": 60}),
+        (SURVIVOR, {"ec2_problem": "denied"}, {}),
+        (SURVIVOR, {"observation_problem": "throttled"}, {}),
+        ("60 silent silent", {}, {}),
+        (SURVIVOR, {"destroys_user_data": False}, {"revision": 60, "is_unused_or_shared": True}),
+        (SURVIVOR, {"disks": {"i-1": DiskReading(is_empty=True)}}, {"revision": 60, "is_gone": True}),
+        (SURVIVOR, {"disks": {"i-1": DiskReading(is_damaged=True)}}, {"revision": 60, "is_damaged": True}),
+        (SURVIVOR, {"disks": {"i-1": DiskReading(60, is_uploaded=True)}}, {"revision": 60, "is_saved": True}),
+        (SURVIVOR, {"disks": {"i-1": DiskReading(59, is_uploaded=True)}}, {"revision": 60}),
+        (SURVIVOR, {"disks": {"i-1": DiskReading(61)}}, {"revision": 61}),
+        (SURVIVOR, {"seen_revisions": {"10.0.0.1": 61}, "saved": (describe_data(1, 60),)}, {"revision": 61}),
+        (SURVIVOR, {"saved": (describe_data(1, 60),)}, {"revision": 60, "is_saved": True}),
+        (SURVIVOR, {"saved": (describe_data(2, 60),)}, {"revision": 60}),
+        ("silent terminated terminated", {"seen_revisions": {"10.0.0.1": 61}}, {}),
+        ("silent", GIVEN_UP_EARLIER, {}),
+        ("silent", {"replacing_recovery": WAITING}, {}),
+        ("silent", {"replacing_recovery": WAITING, **GIVEN_UP_EARLIER}, {"may_have_later_writes": True}),
+        ("stopped", {"replacing_recovery": WAITING, **GIVEN_UP_EARLIER}, {"is_stopped": True}),
+    ],
+)
+def test_each_fact_needs_its_evidence(members: str, evidence: dict[str, Any], facts: dict[str, Any]) -> None:
+    assert describe_first(members, **evidence) == DataCopy("i-1", "etcd-1", **facts)
+
+
+def test_start_since_the_recovery_shows_that_a_stopped_instance_may_have_served() -> None:
+    assessment = assess("stopped")
+    (member,) = assessment.members
+    member = replace(member, instance=replace(member.instance, launched_at=51.0))
+
+    copy = describe_first(
+        replace(assessment, members=(member,)), replacing_recovery=WAITING, **GIVEN_UP_EARLIER
+    )
+
+    assert copy.may_have_later_writes
+
+
+@pytest.mark.parametrize("is_uploaded", [False, True])
+def test_abandoned_member_is_saved_only_by_its_own_file(*, is_uploaded: bool) -> None:
+    assessment = assess("silent")
+    assessment = replace(assessment, members=(replace(assessment.members[0], is_abandoned=True),))
+    copy = describe_first(assessment, disks={"i-1": DiskReading(60, is_uploaded=is_uploaded)})
+    assert copy == DataCopy("i-1", "etcd-1", is_diverged=True, is_saved=is_uploaded)
+
+
+@pytest.mark.parametrize(
+    ("status", "is_empty", "is_damaged"),
+    [
+        (InstanceStatus(READY), True, False),
+        (InstanceStatus(UNKNOWN), False, False),
+        (InstanceStatus(READY, joined=True), False, False),
+        (InstanceStatus(READY, stopped=True), False, False),
+        (InstanceStatus(READY, fatal_error="input/output error"), False, False),
+        (InstanceStatus(READY, joined=True, fatal_error="invalid database"), False, True),
+    ],
+)
+def test_disk_without_a_revision_is_empty_or_damaged_only_with_evidence(
+    status: InstanceStatus, *, is_empty: bool, is_damaged: bool
+) -> None:
+    reading = describe_unreadable_disk(status)
+    assert (reading.is_empty, reading.is_damaged) == (is_empty, is_damaged)

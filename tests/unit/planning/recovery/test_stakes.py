@@ -29,6 +29,7 @@ from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.data_gate import DataCopy
 from etcd_resize.planning.recovery import stakes
 from etcd_resize.planning.recovery.plans import SurvivingMembers
+from tests.support.fakes.builders import views
 
 DESIRED = [DesiredMember.parse(f"etcd-{number}@10.0.0.{number}/i-{number:08}") for number in (1, 2, 3)]
 MEMBERS = tuple(map(ManagedMember, DESIRED))
@@ -194,3 +195,21 @@ def test_left_behind_members_are_superseded_only_while_a_newer_cluster_has_data(
 
     assert stakes.find_superseded_members([left, compared, current]) == {FIRST.name}
     assert stakes.find_superseded_members([left, compared, replace(current, is_gone=True)]) == set()
+
+
+@pytest.mark.parametrize(
+    ("conditions", "deleted_count", "is_readable"),
+    [
+        ("serving serving serving", 1, True),
+        ("serving serving serving", 2, False),
+        ("serving serving down", 1, False),
+    ],
+)
+def test_quorum_stays_readable_only_without_the_members_whose_files_were_deleted(
+    conditions: str, deleted_count: int, *, is_readable: bool
+) -> None:
+    statuses = {
+        managed.identity: replace(RUNNING, deleted_files=("wal",)) for managed in MEMBERS[:deleted_count]
+    }
+    survivors = SurvivingMembers(MEMBERS, statuses, {})
+    assert stakes.would_quorum_stay_readable(views.build_view(conditions), survivors) == is_readable
