@@ -8,21 +8,28 @@ from etcd_resize.model.recovery.preview import LEASE_POLICIES
 from etcd_resize_cli.subcommands.parsers import parse_path
 
 
-def add_parameter_arguments(command: argparse.ArgumentParser, example: str) -> None:
-    """Add the ``NAME=VALUE`` arguments that set stack parameters."""
+def add_parameter_arguments(
+    command: argparse.ArgumentParser, example: str, note: str = "all other parameters stay as they are"
+) -> None:
+    """Add the ``NAME=VALUE`` arguments that set stack parameters. Their help has the example and the note."""
     command.add_argument(
         "words",
         nargs="*",
         default=[],
         metavar="NAME=VALUE",
-        help=f"like {example}; all other parameters stay as they are",
+        help=f"like {example}; {note}",
     )
 
 
 def add_vpc_argument(command: argparse.ArgumentParser) -> None:
     """Add the optional ID of a VPC."""
     command.add_argument(
-        "vpc", nargs="?", default="", type=_parse_vpc_id, metavar="VPC-ID", help="(default: the default VPC)"
+        "vpc",
+        nargs="?",
+        default="",
+        type=_parse_vpc_id,
+        metavar="VPC-ID",
+        help="the VPC of the members (default: the default VPC)",
     )
 
 

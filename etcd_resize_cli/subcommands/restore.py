@@ -83,7 +83,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     abbreviations = ("--p", "--pr")
     parser.add_argument(*abbreviations, dest="profile", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
 
-    add_parameter_arguments(parser, "ClusterSize=3")
+    add_parameter_arguments(
+        parser, "ClusterSize=3", "only for a new stack, because an existing one keeps its parameters"
+    )
     add_recovery_options(parser)
     add_stack_change_options(parser)
 

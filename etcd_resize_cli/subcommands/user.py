@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
     action("list", "list the users, and what each can read and write")
-    action("remove", "remove a user; its keys stay").add_argument("user", metavar="NAME")
+    action("remove", "remove a user; its keys stay").add_argument("user", metavar="NAME", help="like orders")
 
     for name, description in (
         ("enable-auth", "enable authentication, so that etcd refuses clients without a user"),

@@ -1,7 +1,7 @@
 """Generate docs/reference/commands.md from the command's argument parser: ``make commands``.
 
 commands.md.in has the introduction, a section for each subcommand about which the parser does not say enough, and
-the sections that follow the global options.
+the sections that follow the global options. command_examples.py has the examples.
 The page does not use argparse's formatter, whose output differs between versions of Python.
 """
 
@@ -18,6 +18,7 @@ from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.manual import COMMANDS_PAGE
 from etcd_resize_cli.subcommands.parsers import SubcommandParser
 from playground.host.tools import ROOT
+from scripts.pages.command_examples import EXAMPLES
 
 PAGE_FILE = ROOT / COMMANDS_PAGE
 NOTES_FILE = Path(__file__).with_name("commands.md.in")
@@ -46,7 +47,7 @@ def render_page() -> str:
         if name != "deploy":
             items = items.replace(deploy_options, "- the options of [`deploy`](#deploy)")
         items = _link_repeated_arguments(items, name, first_uses)
-        blocks += [heading, parser.description or "", items, notes.pop(name, "")]
+        blocks += [heading, parser.description or "", _render_examples(name), items, notes.pop(name, "")]
     blocks += ["## Global options", _render_arguments(root._actions), notes.pop(CLOSING_NOTES_NAME)]
     if notes:
         raise ValueError(f"{NOTES_FILE.name} describes unknown subcommands: {', '.join(notes)}")
@@ -73,6 +74,12 @@ def _render_overview(root: argparse.ArgumentParser) -> str:
             links = ", ".join(f"[`{name}`](#{name})" for name in names)
             rows.append(f"| {group.title.capitalize()} | {links} |")
     return "\n".join(rows)
+
+
+def _render_examples(subcommand: str) -> str:
+    """Return a code block with each example below its purpose, or an empty string if there is no example."""
+    examples = [f"# {purpose}\n{command}" for purpose, command in EXAMPLES.get(subcommand, {}).items()]
+    return "```sh\n" + "\n\n".join(examples) + "\n```" if examples else ""
 
 
 def _render_arguments(actions: list[argparse.Action]) -> str:

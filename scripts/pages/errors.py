@@ -15,18 +15,7 @@ INTRODUCTION = """\
 # Error messages
 
 After a [failed deployment](../incidents/failed-deployment.md), `etcd-resize why` prints the reason and the remedy.
-
-## Checks before a deployment
-
-Before any instance is launched, the command refuses:
-
-- instances that exceed your vCPU quota, or whose type [your plan](../guides/aws-account.md#the-free-plan) does not
-  allow, except in a `repair`
-- invalid settings for a new stack
-- an instance type that a subnet's zone lacks, or a `Domain` that would hide other names in the VPC
-
-It warns if the image exceeds `VolumeSize`, in which case the stack enlarges new volumes. `sam` runs none of these
-checks, but `etcd-resize samconfig` warns of the same problems for a new stack.
+This page has the same remedies, for a message that you have from `sam` or the console.
 
 ## AWS error messages
 
@@ -38,11 +27,24 @@ each command.
 | Error message | What to do |
 |---|---|
 """
+CLOSING_SECTION = """
+## Checks before a deployment
+
+Before any instance is launched, the command refuses:
+
+- instances that exceed your vCPU quota, or whose type [your plan](../guides/aws-account.md#the-free-plan) does not
+  allow, except in a `repair`
+- invalid settings for a new stack
+- an instance type that a subnet's zone lacks, or a `Domain` that would hide other names in the VPC
+
+It warns if the image exceeds `VolumeSize`, in which case the stack enlarges new volumes. `sam` runs none of these
+checks, but `etcd-resize samconfig` warns of the same problems for a new stack.
+"""
 
 
 def render_page(table: Iterable[Advice] = AWS_ERROR_ADVICE) -> str:
     """Return the Markdown of the page, with one table row for each piece of advice."""
-    return INTRODUCTION + "".join(f"{format_advice_row(advice)}\n" for advice in table)
+    return INTRODUCTION + "".join(f"{format_advice_row(advice)}\n" for advice in table) + CLOSING_SECTION
 
 
 def format_advice_row(advice: Advice) -> str:

@@ -22,9 +22,9 @@ aws cloudformation describe-stacks --stack-name etcd --query 'Stacks[0].Outputs'
 """
 CONDITION_NOTES = {
     None: "",
-    "NamesTheCluster": " It is absent if the stack has no DNS names.",
-    "HasAlarmEmail": " It is absent without `AlarmEmail`.",
-    "WithTls": " It is absent with `Tls=off`.",
+    "NamesTheCluster": " The output is absent if the stack has no DNS names.",
+    "HasAlarmEmail": " The output is absent without `AlarmEmail`.",
+    "WithTls": " The output is absent with `Tls=off`.",
 }
 DOCUMENTATION_LINKS = dict.fromkeys(
     ("ReplaceOne", "ReplaceAll"), "../guides/deployment-tools.md#replace-members-without-etcd-resize"

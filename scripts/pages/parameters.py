@@ -50,7 +50,7 @@ Most clusters need only the [common settings](#common-settings), because `etcd-r
 `etcd-resize samconfig` fill in the network.
 
 To set a parameter, pass it as in `etcd-resize deploy ClusterSize=3`, or [to `sam`](#set-a-parameter-with-sam). All
-other parameters keep their values. To make a parameter empty, write it like `'EtcdUser=""'`.
+other parameters keep their values. To make a parameter empty, write `EtcdUser=`.
 
 If a description says "Applies to new members", the running members keep the old value until you
 [replace them](../guides/replacing.md). The stack's output `Outdated` lists them.
@@ -68,7 +68,7 @@ PAGE_FOOTER = """
 ## Set a parameter with sam
 
 Use `sam deploy --parameter-overrides ClusterSize=3`, a file like `file://parameters.yaml`, or `samconfig.toml`.
-`sam` ignores a misspelled name.
+`sam` ignores a misspelled name. To make a parameter empty, it needs quotes, as in `'EtcdUser=""'`.
 
 **`sam` cuts a value off at its first space without an error**, even in a list in `samconfig.toml`. So separate the
 items of a list like `SubnetIds` only with commas. Put double quotes around any other such value, inside the quotes

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+import shlex
 from dataclasses import fields
 from typing import Any
 
@@ -21,6 +22,7 @@ from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.manual import extract_section, load_manual
 from playground.host.tools import ROOT
 from scripts.pages import commands, outputs
+from scripts.pages.command_examples import EXAMPLES
 
 COMMANDS_PAGE = commands.PAGE_FILE.read_text(encoding="utf-8")
 
@@ -42,6 +44,22 @@ def test_json_of_each_subcommand_is_described() -> None:
         if "--json" in parser.format_usage():
             assert "With `--json`" in extract_section(COMMANDS_PAGE, name.replace(" ", "-")), name
             assert f"`{name} --json`" in extract_section(COMMANDS_PAGE, "json-output"), name
+
+
+def test_each_subcommand_has_examples_that_its_parser_accepts() -> None:
+    names = [name for name, _ in commands.iter_subcommands(build_parser())]
+    groups = {name.split()[0] for name in names if " " in name}
+    assert set(EXAMPLES) == set(names) - groups
+
+    for name, examples in EXAMPLES.items():
+        assert examples, name
+        for example in examples.values():
+            assert example in extract_section(COMMANDS_PAGE, name.replace(" ", "-"))
+
+            # The shell handles a substitution around the command, and a redirection after it.
+            (arguments,) = re.findall(r"etcd-resize ([^)>]+)", example)
+            assert f"{arguments} ".startswith(f"{name} ")
+            build_parser().parse_args(shlex.split(arguments))
 
 
 def test_page_of_commands_begins_with_a_link_to_each_subcommand() -> None:
