@@ -48,7 +48,7 @@ from etcd_resize_cli.deployment.checks.release_change import find_release_change
 from etcd_resize_cli.deployment.checks.template_reuse import require_reusable_template
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.drift import Drift, print_samconfig_note
-from etcd_resize_cli.deployment.messages import existing_cluster, preview, risks
+from etcd_resize_cli.deployment.messages import change_set_summary, existing_cluster, risks
 from etcd_resize_cli.deployment.messages.failure_report import (
     explain_failures,
     explain_last_failure,
@@ -545,7 +545,7 @@ class StackChanger:
 
     def _describe_setting_changes(self, stack: Stack | None, request: Mapping[str, Any]) -> Iterator[str]:
         """Yield the lines of the preview for what a change set does not list. ``stack`` is None for a new stack."""
-        yield from preview.summarize_option_changes(stack.options if stack else {}, request)
+        yield from change_set_summary.summarize_option_changes(stack.options if stack else {}, request)
         protection = "on" if stack and stack.has_termination_protection else "off"
         if self.termination_protection not in {None, protection}:
             yield f"termination protection: {protection} → {self.termination_protection}"
@@ -600,9 +600,11 @@ class StackChanger:
         absent = self._fetch_absent_members(stack, requested) if before else []
 
         for line in (
-            *preview.summarize_changes(before, before | requested, changes, absent),
+            *change_set_summary.summarize_changes(before, before | requested, changes, absent),
             *setting_changes,
-            preview.format_cost_estimate(before, before | requested, main_template, watch_template),
+            change_set_summary.format_cost_estimate(
+                before, before | requested, main_template, watch_template
+            ),
             f"This was a dry run: {unchanged}.",
         ):
             self.echo(line)

@@ -20,7 +20,7 @@ from etcd_resize_cli.cloud.network.networks import list_zones_offering_instance_
 from etcd_resize_cli.cloud.session import account_plan
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line import CommandLine
-from etcd_resize_cli.deployment.messages import preview
+from etcd_resize_cli.deployment.messages import change_set_summary
 from etcd_resize_cli.stack_parameters import StackParameters
 
 QUOTA_CODE = "L-1216C47A"
@@ -96,7 +96,7 @@ def compute_instances_to_launch(before: StackParameters, after: StackParameters)
     previous_size = len(before.member_names)
     staying = range(1, min(size, previous_size) + 1)
     replaced = tuple(
-        map(after.format_member_name, preview.find_replaced_member_numbers(before, after, staying))
+        map(after.format_member_name, change_set_summary.find_replaced_member_numbers(before, after, staying))
     )
     return Demand(after.instance_type, size, previous_size, replaced)
 

@@ -12,7 +12,7 @@ from etcd_resize.model.records import State
 from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize.planning.health.comparison import SPLIT_HELP
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
-from etcd_resize_cli.deployment.messages.preview import find_replaced_member_numbers
+from etcd_resize_cli.deployment.messages.change_set_summary import find_replaced_member_numbers
 from etcd_resize_cli.diagnosis.checks.stack import check_snapshot_age_limit, check_snapshot_rate
 from etcd_resize_cli.stack_parameters import StackParameters
 

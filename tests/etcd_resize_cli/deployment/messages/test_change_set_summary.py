@@ -7,7 +7,7 @@ import re
 import pytest
 
 from etcd_resize_cli import release_files
-from etcd_resize_cli.deployment.messages.preview import (
+from etcd_resize_cli.deployment.messages.change_set_summary import (
     LAYER_TYPE,
     NEW_MEMBER_ONLY_PARAMETERS,
     format_cost_estimate,
