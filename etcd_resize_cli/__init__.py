@@ -5,12 +5,16 @@ The command calls AWS with the user's credentials, and the stack's Lambda functi
 Each package imports only the packages below it, which import-linter enforces:
 
     subcommands           define the arguments and the entry point of each subcommand
-    deletion              delete a stack
+    adoption, deletion    take a cluster over, or delete a stack
     repair                repair a cluster or its stored state, and restore snapshots
     restart, zones        restart members, or move them to another availability zone
     access, deployment    manage the credentials of clients, and create or update stacks
     diagnosis             observe a cluster without changing it, and choose the next command
     compatibility         support the stacks of earlier releases
+    confirmation          ask the user, and check that the answer still holds
     cloud                 call AWS
     samconfig             read and complete sam's configuration file
+    manual                find and lay out the pages of the manual
+    command_line          read what the user has typed, and complete the commands that messages advise
+    terminal              print tables, progress and long texts
 """

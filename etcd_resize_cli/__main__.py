@@ -26,13 +26,10 @@ from botocore.exceptions import (
 )
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
-from etcd_resize_cli.activity import report_activity, show_activity
+from etcd_resize_cli.command_line.follow_up import add_global_options
+from etcd_resize_cli.command_line.global_options import DEFAULT_STACK_NAME, GlobalOptions
 from etcd_resize_cli.errors import CommandError, UpdateError
-from etcd_resize_cli.follow_up import add_global_options
-from etcd_resize_cli.global_options import DEFAULT_STACK_NAME, GlobalOptions
-from etcd_resize_cli.interruptions import EXPIRED_CREDENTIALS_CODES, print_notes_and_terminate
-from etcd_resize_cli.manual import format_reading_hints
-from etcd_resize_cli.streams import escape_output, filter_output, wrap_output
+from etcd_resize_cli.manual.topics import format_reading_hints
 from etcd_resize_cli.subcommands.catalog import (
     ONLINE_SUBCOMMAND_NAMES,
     SUBCOMMANDS,
@@ -48,6 +45,9 @@ from etcd_resize_cli.subcommands.parsers import (
     build_global_options_parser,
     load_subcommand,
 )
+from etcd_resize_cli.terminal.activity import report_activity, show_activity
+from etcd_resize_cli.terminal.interruptions import EXPIRED_CREDENTIALS_CODES, print_notes_and_terminate
+from etcd_resize_cli.terminal.streams import escape_output, filter_output, wrap_output
 
 EXPIRED_CREDENTIALS_MESSAGE = (
     "your credentials have expired, so sign in again. If CloudFormation had begun a change, run etcd-resize status:"

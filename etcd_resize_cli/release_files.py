@@ -14,9 +14,9 @@ from typing import Any
 
 import yaml
 
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.templates import TemplateLoader
+from etcd_resize_cli.terminal.activity import report_activity
 
 PACKAGE_DIR = Path(__file__).parent
 CHECKOUT_DIR = PACKAGE_DIR.parent

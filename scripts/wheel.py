@@ -23,7 +23,7 @@ class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
         if version == "editable":
             return
         sys.path[:0] = [self.root, str(Path(self.root, "functions"))]
-        from etcd_resize_cli.manual import load_manual  # noqa: PLC0415 - it needs the extended sys.path
+        from etcd_resize_cli.manual.topics import load_manual  # noqa: PLC0415 - it needs the extended sys.path
         from layers.build import BuildError  # noqa: PLC0415 - importable only after sys.path is extended
         from scripts import release  # noqa: PLC0415 - importable only after sys.path is extended
 

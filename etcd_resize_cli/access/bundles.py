@@ -16,9 +16,9 @@ from urllib.parse import urlsplit
 import yaml
 
 from etcd_resize.model.formats.text import escape_text
-from etcd_resize_cli import formatting
 from etcd_resize_cli.access.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terminal import formatting
 
 BUNDLE_FILE_NAMES = {"ETCDCTL_CACERT": CA_FILE, "ETCDCTL_CERT": CERTIFICATE_FILE, "ETCDCTL_KEY": KEY_FILE}
 DEFAULT_INSTALL_PATH = Path("/etc/etcd-client")

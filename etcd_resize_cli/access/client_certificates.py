@@ -19,21 +19,21 @@ from etcd_resize.model.certificates import certificate_operations as operations
 from etcd_resize.model.certificates.client_registry import SHARED_CLIENT_NAME
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.planning.access.clients import format_date
-from etcd_resize_cli import formatting
 from etcd_resize_cli.access import bundles, connection
 from etcd_resize_cli.access.bundles import FolderStore
 from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
+from etcd_resize_cli.terminal import formatting
+from etcd_resize_cli.terminal.activity import report_activity
+from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 
 class Application:

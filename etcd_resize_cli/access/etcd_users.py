@@ -13,7 +13,6 @@ from pathlib import Path
 from etcd_resize.model.formats.text import escape_text, format_command, format_name
 from etcd_resize.model.maintenance import maintenance_operations as operations
 from etcd_resize.planning.access.users import ROOT_ACCESS, get_reserved_user_names
-from etcd_resize_cli import formatting
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.client_certificates import Application
 from etcd_resize_cli.access.secrets_manager import Secret
@@ -22,10 +21,11 @@ from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.confirmation.prompt import Prompt
+from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.prompt import Prompt
-from etcd_resize_cli.terms import Consequence, Terms
+from etcd_resize_cli.terminal import formatting
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 AUTH_DISABLED_NOTICE = (
     "Authentication is not enabled yet. When each client has its user, run etcd-resize user enable-auth. Until then,"

@@ -22,13 +22,13 @@ from etcd_resize_cli.adoption.announcement import (
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
+from etcd_resize_cli.confirmation.prompt import Prompt
+from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis.output.summary import format_outdated_members_notice
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair.messages.progress import show_progress
-from etcd_resize_cli.terms import Consequence, Terms
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 
 @dataclass(frozen=True)

@@ -22,8 +22,8 @@ from etcd_resize_cli.cloud.functions.function_logs import StepReader, format_pro
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.outages import OUTAGE_TIMEOUT_SECONDS, read_through_outage
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terminal.console import create_console
 
 POLL_INTERVAL_SECONDS = 2.0
 OPERATION_START_TIMEOUT_SECONDS = 60.0

@@ -22,7 +22,7 @@ Release 0.4 and earlier:
 
 - ``access.keys`` recognizes the old subject of the shared certificate.
 - ``deployment.replacement`` toggles the replacement markers.
-- ``repair.recovery`` refuses a recovery, and ``repair.state.state_writer`` skips an empty state.
+- ``repair.recovery`` refuses a recovery.
 - ``cloud.functions.invocations`` calls a health function that changes things, and ``deletion.forecast`` reads a report
   that does not name the stack's own members.
 
@@ -78,7 +78,7 @@ Release 0.17 and earlier:
 
 All releases:
 
-- ``manual`` accepts the paths of pages that have moved.
+- ``manual.topics`` accepts the paths of pages that have moved.
 - ``cloud.cloudformation.stacks``, ``deployment.terraform`` and ``diagnosis.output.prefixes`` ask the user to deploy the
   current release first, if the stack lacks a feature.
 - ``cloud.functions.invocations`` and ``diagnosis.output.member_logs`` do so if the functions lack an operation.

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.health.report import UNAVAILABLE
+from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.deletion.forecast import DeletionForecast
-from etcd_resize_cli.terms import Consequence, Terms
 
 
 @dataclass(frozen=True)

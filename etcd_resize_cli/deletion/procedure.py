@@ -35,6 +35,8 @@ from etcd_resize_cli.cloud.s3.stored_state import open_state_store
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.confirmation.prompt import Prompt
 from etcd_resize_cli.deletion import (
     borrowing,
     leftover_records,
@@ -60,11 +62,9 @@ from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.diagnosis import leftovers, members
 from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import GlobalOptions
-from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.stack import member_stacks
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 
 def delete_cluster(

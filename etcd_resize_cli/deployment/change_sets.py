@@ -41,7 +41,9 @@ from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.session import denials, outages
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.command_line import CommandLine
+from etcd_resize_cli.command_line.corrections import CommandLine
+from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.confirmation.prompt import announce_risks, check_after_countdown
 from etcd_resize_cli.deployment import parameters, release_template, replacement
 from etcd_resize_cli.deployment.checks import preflight, user_resources
 from etcd_resize_cli.deployment.checks.release_change import find_release_change
@@ -56,10 +58,8 @@ from etcd_resize_cli.deployment.messages.failure_report import (
 from etcd_resize_cli.diagnosis.actions import build_protection_action, format_actions
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
-from etcd_resize_cli.global_options import GlobalOptions
-from etcd_resize_cli.interruptions import NOT_STARTED_NOTE, report_if_interrupted
-from etcd_resize_cli.prompt import announce_risks, check_after_countdown
 from etcd_resize_cli.stack_parameters import StackParameters
+from etcd_resize_cli.terminal.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 
 STACK_CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
 NO_CHANGES_MESSAGES = ("didn't contain changes", "No updates are to be performed")

@@ -15,12 +15,12 @@ import yaml
 from etcd_resize.aws import parse_tags
 from etcd_resize.model.formats.text import format_command, format_name
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize_cli.assignments import format_assignments
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.command_line.assignments import format_assignments
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_parameters
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig import selection, values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from etcd_resize.etcd.options import remove_option_punctuation
 from etcd_resize.model.formats.text import QUOTE_CHARACTERS, describe_refused_character
-from etcd_resize_cli.assignments import split_words
+from etcd_resize_cli.command_line.assignments import split_words
 from etcd_resize_cli.errors import CommandError
 
 

@@ -24,9 +24,9 @@ from etcd_resize.instance import base_user_data, userdata
 from etcd_resize.model.membership import Identity
 from etcd_resize.planning.rules import find_volume_size_error
 from etcd_resize_cli import release_files
+from etcd_resize_cli.command_line.input_files import read_small_file
 from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.input_files import read_small_file
 from etcd_resize_cli.templates import TemplateEvaluator
 
 PLACEHOLDER_IMAGE_ID = "ami-00000000"

@@ -10,10 +10,10 @@ from etcd_resize.etcd.releases import substitute_architecture_in_url
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.planning.replacement.markers import build_replacement_parameter
-from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.s3.stored_state import open_state_store, read_state
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.command_line.assignments import split_words
 from etcd_resize_cli.errors import CommandError
 
 

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli import release_files
-from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
     find_stack,
@@ -17,6 +16,7 @@ from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.command_line.assignments import split_words
 from etcd_resize_cli.deployment import hcl, release_template
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
 from etcd_resize_cli.deployment.checks.user_resources import require_replaceable_template

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig import selection
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
 

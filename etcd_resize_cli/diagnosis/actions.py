@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import chain, pairwise
 
 from etcd_resize.model.formats.text import format_command
-from etcd_resize_cli.assignments import format_assignments, split_words
+from etcd_resize_cli.command_line.assignments import format_assignments, split_words
 
 PROGRAM = "etcd-resize"
 _COMMAND_PATTERN = re.compile(r"""((?:'[^']*'|"[^"]*"|(?! && ).)*)(?: && )?""", re.DOTALL)

@@ -9,7 +9,7 @@ from etcd_resize.planning.health.assessment import Role, join_names
 from etcd_resize.planning.maintenance.restarts import RestartRefusal, plan_next_restart
 from etcd_resize.planning.rules import find_members_that_block_joins, has_quota_headroom
 from etcd_resize.planning.safety import judge_removal, judge_stop
-from etcd_resize_cli.assignments import split_words
+from etcd_resize_cli.command_line.assignments import split_words
 from etcd_resize_cli.diagnosis.actions import Action, Replace, Restart, Subcommand
 from etcd_resize_cli.diagnosis.situation import Situation
 

@@ -10,7 +10,7 @@ from etcd_resize.etcd.tuning import (
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import find_volume_size_error
-from etcd_resize_cli.assignments import split_words
+from etcd_resize_cli.command_line.assignments import split_words
 from etcd_resize_cli.stack_parameters import StackParameters
 
 GROWTH_FACTOR = 1.5

@@ -31,6 +31,8 @@ from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
+from etcd_resize_cli.confirmation.prompt import Prompt
+from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.diagnosis.actions import REPAIR
 from etcd_resize_cli.diagnosis.checks.database import check_database_space
 from etcd_resize_cli.diagnosis.checks.members import find_removable_foreign_members
@@ -38,13 +40,11 @@ from etcd_resize_cli.diagnosis.checks.stack import PROVIDER_ERRORS_ALARM, find_o
 from etcd_resize_cli.diagnosis.observation import observe_cluster
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair import fencing
 from etcd_resize_cli.repair.planned_repairs import Repair
 from etcd_resize_cli.repair.stack import member_stacks
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
 from etcd_resize_cli.restart.gate import open_gate
-from etcd_resize_cli.terms import Consequence, Terms
 
 ELECTION_TIMEOUT_SECONDS = 30.0
 LOG_DELIVERY_TIMEOUT_SECONDS = 15.0

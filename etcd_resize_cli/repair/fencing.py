@@ -14,10 +14,10 @@ from etcd_resize_cli.cloud.ec2 import instance_power, power_failures
 from etcd_resize_cli.cloud.ec2.power_failures import STOP_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.confirmation.terms import Consequence
 from etcd_resize_cli.diagnosis.checks.quorum import find_unfenced_instances
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.repair.planned_repairs import Repair
-from etcd_resize_cli.terms import Consequence
 
 FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
 """How long to wait for a stop if AWS reports that the zone has failed, or if the last stop has failed."""

@@ -6,10 +6,10 @@ from collections.abc import Collection
 from functools import partial
 
 from etcd_resize.planning.health.assessment import join_names
+from etcd_resize_cli.confirmation.terms import Consequence, build_member_consequence
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.planned_repairs import Repair
-from etcd_resize_cli.terms import Consequence, build_member_consequence
 
 
 def plan_isolation(

@@ -37,6 +37,8 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.outages import RETRY_PAUSE_SECONDS
 from etcd_resize_cli.cloud.stack_watcher import PROGRESS_PURPOSE, StackWatcher, poll_until
 from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
+from etcd_resize_cli.confirmation.prompt import Prompt
+from etcd_resize_cli.confirmation.terms import Terms
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.diagnosis import observation
@@ -45,7 +47,6 @@ from etcd_resize_cli.diagnosis.remedies import outdated_role
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.instances import SILENCE_TIMEOUT_SECONDS, InstanceControl
 from etcd_resize_cli.repair.lost_members import LostMembers
@@ -55,7 +56,6 @@ from etcd_resize_cli.repair.stack import missing_resources, rollback
 from etcd_resize_cli.repair.state import state_repair
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
 from etcd_resize_cli.repair.state.state_repair import StateDiagnosis
-from etcd_resize_cli.terms import Terms
 
 _T = TypeVar("_T")
 

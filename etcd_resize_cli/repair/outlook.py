@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.recovery.consent import RecoveryTerms
 from etcd_resize.model.recovery.preview import RecoveryPreview, RecoverySource
-from etcd_resize_cli.terms import QUORUM_NEWS, Consequence, Terms
+from etcd_resize_cli.confirmation.terms import QUORUM_NEWS, Consequence, Terms
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
-from etcd_resize_cli.terms import Consequence, Terms
+from etcd_resize_cli.confirmation.terms import Consequence, Terms
 
 
 @dataclass(frozen=True)

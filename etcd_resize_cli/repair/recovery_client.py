@@ -12,8 +12,8 @@ from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.recovery.durations import TIME_LIMIT_REMEDY
 from etcd_resize_cli.errors import CommandError, FunctionTimeoutError
-from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 UNFINISHED_RECOVERY_NOTE = (
     "The recovery may not have finished, so etcd may be stopped, and no lost member has been replaced."

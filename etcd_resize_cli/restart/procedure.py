@@ -44,7 +44,6 @@ from etcd_resize_cli.cloud.session.outages import read_through_outage
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.restart.gate import open_gate
 from etcd_resize_cli.restart.planned_restarts import try_record_planned_restarts
 from etcd_resize_cli.restart.starting import (
@@ -52,6 +51,7 @@ from etcd_resize_cli.restart.starting import (
     measure_seconds_since_boot,
     wait_while_starting,
 )
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 HEALTH_TIMEOUT_SECONDS = 300.0
 """How long a member may take to become healthy after a restart of its instance, unless it is still starting."""

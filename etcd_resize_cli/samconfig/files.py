@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 
 import yaml
 
+from etcd_resize_cli.command_line.input_files import MAX_FILE_BYTES, read_small_file
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.input_files import MAX_FILE_BYTES, read_small_file
 from etcd_resize_cli.samconfig import values
 
 DEFAULT_ENVIRONMENT = "default"

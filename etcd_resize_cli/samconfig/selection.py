@@ -14,8 +14,8 @@ from pathlib import Path
 
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import (
     DEFAULT_ENVIRONMENT,

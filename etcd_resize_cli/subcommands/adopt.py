@@ -7,11 +7,11 @@ import argparse
 from etcd_resize_cli.adoption.procedure import Adoption
 from etcd_resize_cli.cloud.cloudformation.stacks import get_project_stack, require_updatable
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.roles.service_roles import choose_service_role_and_prepare_stack
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.options import add_yes_option
+from etcd_resize_cli.terminal.console import create_console
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 import argcomplete
 from argcomplete.completers import BaseCompleter, FilesCompleter
 
-from etcd_resize_cli.manual import MERGED_TOPICS, get_topic, load_manual
+from etcd_resize_cli.manual.topics import MERGED_TOPICS, get_topic, load_manual
 from etcd_resize_cli.subcommands.parsers import parse_path
 
 UNREACHABLE_NARGS = 200

@@ -6,18 +6,18 @@ import argparse
 import sys
 
 from etcd_resize.model.maintenance.maintenance_operations import CompactAndDefragment, DefragmentAll
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_project_stack
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.confirmation.prompt import Prompt
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_yes_option
 from etcd_resize_cli.subcommands.output import print_function_response
+from etcd_resize_cli.terminal.activity import report_activity
 
 COMPACTION_NOTICE = (
     "This discards the history of all keys. Their current values and the leases stay.\n"

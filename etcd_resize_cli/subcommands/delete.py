@@ -6,13 +6,13 @@ import argparse
 
 from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deletion.procedure import delete_cluster
 from etcd_resize_cli.deployment.checks.user_resources import warn_about_deleted_resources
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import (
     add_yes_option,
 )
+from etcd_resize_cli.terminal.console import create_console
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

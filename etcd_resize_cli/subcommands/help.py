@@ -6,9 +6,9 @@ import argparse
 import sys
 
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.manual import load_manual
-from etcd_resize_cli.pager import page_text
-from etcd_resize_cli.terminal import get_terminal_width, wrap_text
+from etcd_resize_cli.manual.topics import load_manual
+from etcd_resize_cli.terminal.pager import page_text
+from etcd_resize_cli.terminal.screen import get_terminal_width, wrap_text
 
 TERMINAL_LINK_FORMAT = "{label} (`{target}`)"
 
@@ -43,7 +43,7 @@ def _format_topic(topic: str | None, width: int | None) -> str:
         return wrap_text("\n".join(manual.format_topic_list()), width)
     if width is None:
         return manual.format_topic(topic)
-    from etcd_resize_cli import page_layout  # noqa: PLC0415 - every command imports this module, and rich is slow
+    from etcd_resize_cli.manual import page_layout  # noqa: PLC0415 - every command imports this module, and rich is slow
 
     page = page_layout.render_page(manual.format_topic(topic, TERMINAL_LINK_FORMAT), width)
     # A terminal with a legacy encoding lacks the bullets and the rules, but it can still show the text.

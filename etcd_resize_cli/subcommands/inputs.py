@@ -6,8 +6,8 @@ from argparse import Namespace
 from collections.abc import Iterator
 from dataclasses import fields
 
-from etcd_resize_cli.command_line import CommandLine
-from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.command_line.corrections import CommandLine
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 
 NON_OPTION_ATTRIBUTES = {"command", "snapshot", "words", "stack", "region", "profile"}
 """The attributes of the parsed arguments that ``CommandLine`` holds in other fields than ``options``."""

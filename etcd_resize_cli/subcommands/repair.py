@@ -12,12 +12,10 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     require_allowed,
 )
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis.observation import add_deployment_obstacle
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
 from etcd_resize_cli.subcommands.inputs import read_global_options
@@ -26,6 +24,8 @@ from etcd_resize_cli.subcommands.options import (
     add_yes_option,
 )
 from etcd_resize_cli.subcommands.status import print_problems_and_advice
+from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

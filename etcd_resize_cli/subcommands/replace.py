@@ -10,7 +10,6 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     require_updatable,
 )
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.inputs import read_command_line
@@ -21,6 +20,7 @@ from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
     check_no_data_is_discarded,
 )
+from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.zones.move import prepare_move
 
 

@@ -6,7 +6,6 @@ import argparse
 
 from etcd_resize.planning.health.assessment import Role, assess_cluster
 from etcd_resize.planning.rules import find_members_that_block_joins
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, describe_own_template
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack, require_updatable
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
@@ -23,6 +22,7 @@ from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
     check_no_data_is_discarded,
 )
+from etcd_resize_cli.terminal.activity import report_activity
 
 VALID_CLUSTER_SIZES = tuple("1234567")
 

@@ -9,10 +9,10 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     get_project_stack,
 )
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
-from etcd_resize_cli.input_files import read_small_file
+from etcd_resize_cli.command_line.input_files import read_small_file
 from etcd_resize_cli.restart.procedure import restart_members
 from etcd_resize_cli.subcommands.parsers import parse_path
+from etcd_resize_cli.terminal.console import create_console
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -17,13 +17,11 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
 )
 from etcd_resize_cli.cloud.s3.snapshots import check_snapshot_format, try_list_last_snapshots
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.deployment.checks import kms_keys
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.diagnosis.checks.ownership import find_disowned_cluster
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.messages import client_advice
 from etcd_resize_cli.repair.messages.point_in_time_texts import PrefixSelection
@@ -46,6 +44,8 @@ from etcd_resize_cli.subcommands.stack_changes import (
     warn_about_ignored_stack_options,
 )
 from etcd_resize_cli.subcommands.times import parse_past_time
+from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 FULL_RESTORE_OPTIONS = ("leases", "give_up", "abandon", *STACK_OPTIONS)
 """The options of ``restore`` that apply only to a whole snapshot or a new stack."""

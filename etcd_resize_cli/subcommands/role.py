@@ -15,14 +15,14 @@ from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY
+from etcd_resize_cli.command_line.global_options import DEFAULT_STACK_NAME, GlobalOptions
+from etcd_resize_cli.confirmation.prompt import announce_risks
 from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.deployment.roles import role_stacks
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import DEFAULT_STACK_NAME, GlobalOptions
-from etcd_resize_cli.interruptions import report_if_interrupted
-from etcd_resize_cli.prompt import announce_risks
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_parameter_arguments, add_tag_option, add_yes_option
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

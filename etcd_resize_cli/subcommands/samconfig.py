@@ -13,10 +13,10 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import sam_environment
 from etcd_resize_cli.deployment.unknown_parameters import describe_unknown_parameters
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
 from etcd_resize_cli.samconfig import selection, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment, read_environments

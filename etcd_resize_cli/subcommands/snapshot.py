@@ -6,7 +6,6 @@ import argparse
 import sys
 
 from etcd_resize.model.maintenance.maintenance_operations import CheckSnapshot, CreateSnapshot
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack, get_project_stack
 from etcd_resize_cli.cloud.functions.invocations import (
     fetch_health_report,
@@ -16,8 +15,9 @@ from etcd_resize_cli.cloud.functions.invocations import (
 from etcd_resize_cli.cloud.s3 import snapshots
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.output import v2_keys
-from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.subcommands.output import print_function_response
+from etcd_resize_cli.terminal.activity import report_activity
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -15,7 +15,6 @@ from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.checks.release_change import announce_release_change
@@ -23,8 +22,9 @@ from etcd_resize_cli.deployment.messages import risks
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.errors import UpdateError
-from etcd_resize_cli.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 from etcd_resize_cli.subcommands.inputs import read_command_line
+from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 
 STACK_OPTIONS = ("role_arn", "tag", "notification_arn", "termination_protection")
 """The options that take effect only if the stack is created or updated."""

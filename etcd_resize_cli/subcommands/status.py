@@ -14,7 +14,6 @@ from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.formats.text import add_stack_option
 from etcd_resize.model.health.report import HEALTHY
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
-from etcd_resize_cli.assignments import split_words
 from etcd_resize_cli.cloud.cloudformation import stacks
 from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
@@ -26,6 +25,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
 )
 from etcd_resize_cli.cloud.session import config_folder, denials, outages
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.command_line.assignments import split_words
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.drift import print_samconfig_note
 from etcd_resize_cli.deployment.messages import failure_report
@@ -38,7 +38,7 @@ from etcd_resize_cli.diagnosis.progress import ProgressPrinter, fetch_current_st
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.manual import format_reading_hints
+from etcd_resize_cli.manual.topics import format_reading_hints
 from etcd_resize_cli.subcommands.inputs import read_global_options
 
 WAIT_INTERVAL_SECONDS = 5.0

@@ -20,12 +20,12 @@ from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.command_line.follow_up import list_literal_patterns
 from etcd_resize_cli.diagnosis.template_replacement import find_replacement_obstacle
-from etcd_resize_cli.follow_up import list_literal_patterns
-from etcd_resize_cli.manual import format_reading_hints
-from etcd_resize_cli.streams import escape_output, filter_output
+from etcd_resize_cli.manual.topics import format_reading_hints
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS, Output
 from etcd_resize_cli.subcommands.inputs import list_argument_texts
+from etcd_resize_cli.terminal.streams import escape_output, filter_output
 
 MARK = "[unavailable]"
 """What replaces the program's name in an advised command, so that the command cannot be copied."""

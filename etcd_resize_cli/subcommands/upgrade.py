@@ -13,7 +13,6 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import replacement, versions
 from etcd_resize_cli.deployment.checks import upgrade_checks
 from etcd_resize_cli.deployment.messages import risks
-from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.subcommands.options import (
     add_stack_change_options,
 )
@@ -21,6 +20,7 @@ from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
     warn_about_ignored_stack_options,
 )
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -6,8 +6,8 @@ import argparse
 import os
 import re
 
-from etcd_resize_cli.assignments import format_assignments, split_words
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.command_line.assignments import format_assignments, split_words
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.parsers import parse_path

@@ -26,7 +26,7 @@ from etcd_resize_cli.diagnosis.checks.stack_status import FINDINGS_BY_WAY_OUT
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
 from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.manual import format_reading_hints
+from etcd_resize_cli.manual.topics import format_reading_hints
 from etcd_resize_cli.subcommands.inputs import read_global_options
 
 

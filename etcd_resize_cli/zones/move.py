@@ -21,7 +21,7 @@ from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.diagnosis.zones import survey
 from etcd_resize_cli.diagnosis.zones.placement import Layout
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 CLEANUP_TIMEOUT_SECONDS = 300.0
 """How long a move waits for CloudFormation to delete the old instances. They may be in a zone that has failed."""

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.manual import COMMANDS_PAGE
+from etcd_resize_cli.manual.topics import COMMANDS_PAGE
 from etcd_resize_cli.subcommands.parsers import SubcommandParser
 from playground.host.tools import ROOT
 from scripts.pages.command_examples import EXAMPLES

@@ -12,8 +12,8 @@ from etcd_resize.cloudformation import response
 from etcd_resize.errors import Refused
 from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import build_parser
-from etcd_resize_cli.follow_up import add_global_options
-from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.command_line.follow_up import add_global_options
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.subcommands.catalog import (
     ONLINE_SUBCOMMAND_NAMES,
 )

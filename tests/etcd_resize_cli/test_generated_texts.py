@@ -27,7 +27,6 @@ from etcd_resize.planning.recovery.leases import format_printable
 from etcd_resize.planning.recovery.patroni import find_pause_warnings
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.access import bundles, etcd_users
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis import actions
 from etcd_resize_cli.diagnosis.output import prefixes
 from etcd_resize_cli.errors import CommandError
@@ -35,6 +34,7 @@ from etcd_resize_cli.repair.messages import client_advice, confirmation
 from etcd_resize_cli.samconfig import files, values
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.parsers import load_subcommand
+from etcd_resize_cli.terminal.console import create_console
 from tests.support.account.clusters import add_maintenance_function
 from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.builders.described_stack import STACK

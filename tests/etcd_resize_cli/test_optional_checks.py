@@ -19,9 +19,9 @@ from etcd_resize_cli.cloud.functions import invocations
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deletion import forecast
 from etcd_resize_cli.deployment.checks import upgrade_checks
+from etcd_resize_cli.terminal.console import create_console
 from tests.support.account.clusters import create_account
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.simulated_cluster import SimulatedCluster

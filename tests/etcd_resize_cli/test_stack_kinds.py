@@ -14,12 +14,12 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY, StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import get_stack, identify_stack
 from etcd_resize_cli.cloud.resource_inventory import StackResource
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment.roles.service_roles import get_minimum_role_revision
 from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE
 from etcd_resize_cli.repair.stack.missing_resources import recreate_resources, remove_resources_from_template
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
 from etcd_resize_cli.subcommands.unavailable_advice import MARK
+from etcd_resize_cli.terminal.console import create_console
 from scripts.interface.files import get_archive_version, list_release_archives
 from tests.support.account import stack_kinds
 from tests.support.account.advice import find_advice

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.manual import GROUP_TITLES, MOVED_LINKS, get_topic, load_manual
+from etcd_resize_cli.manual.topics import GROUP_TITLES, MOVED_LINKS, get_topic, load_manual
 from playground.host.tools import ROOT
 from scripts.interface import files
 from tests.support.checkout import doc_pages
@@ -58,7 +58,7 @@ def test_each_link_of_a_page_leads_to_a_section() -> None:
 
 def test_each_link_in_a_message_or_a_template_leads_to_a_section() -> None:
     sources = [*ROOT.glob("*.yaml"), *ROOT.glob("functions/**/*.py"), *ROOT.glob("etcd_resize_cli/**/*.py")]
-    sources.remove(ROOT / "etcd_resize_cli/manual.py")  # It lists the links of earlier releases.
+    sources.remove(ROOT / "etcd_resize_cli/manual/topics.py")  # It lists the links of earlier releases.
     links = {
         link for source in sources for link in DOC_PATH_PATTERN.findall(source.read_text(encoding="utf-8"))
     }

@@ -19,7 +19,7 @@ from etcd_resize_cli.diagnosis.output.cluster_list import ClusterRow
 from etcd_resize_cli.diagnosis.output.json_status import build_status_document
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
-from etcd_resize_cli.manual import extract_section, load_manual
+from etcd_resize_cli.manual.topics import extract_section, load_manual
 from playground.host.tools import ROOT
 from scripts.pages import commands, outputs
 from scripts.pages.command_examples import EXAMPLES

@@ -20,13 +20,13 @@ from etcd_resize.model.health.report import (
 )
 from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, describe_own_template
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError, FunctionOutageError, FunctionTimeoutError
+from etcd_resize_cli.terminal.activity import report_activity
 
 READ_RETRY_DELAYS_SECONDS = (0.5, 2.0)
 """The pauses before the retries of an invocation that only reads."""

@@ -15,11 +15,11 @@ from botocore.config import Config
 from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay, request_tokens
 from etcd_resize.aws.bucket import get_conflict_retry_delay
 from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
-from etcd_resize_cli import activity
 from etcd_resize_cli.cloud.session import denials, outages
 from etcd_resize_cli.cloud.session.rate_limits import RateLimiter
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import EXPIRED_CREDENTIALS_CODES
+from etcd_resize_cli.terminal import activity
+from etcd_resize_cli.terminal.interruptions import EXPIRED_CREDENTIALS_CODES
 
 LAMBDA_READ_TIMEOUT_SECONDS = 930.0
 """How long to wait for a Lambda function's response. This exceeds Lambda's maximum run time."""

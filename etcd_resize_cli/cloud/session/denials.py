@@ -20,7 +20,7 @@ from etcd_resize.errors import MISSING_PERMISSION_PAGE, Forbidden
 from etcd_resize.model.aws.denials import sanitize_aws_message
 from etcd_resize_cli.cloud.session.permissions import describe_purpose, get_iam_action
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.manual import format_reading_hints
+from etcd_resize_cli.manual.topics import format_reading_hints
 
 IAM_MESSAGE_PATTERN = re.compile(r'not authorized to perform: ([\w-]+:\w+)(?: on resource: "?([^\s"]+))?')
 """The denied action and resource in AWS's message. The action can differ from the call's, as ``iam:PassRole`` does."""

@@ -27,7 +27,7 @@ from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.s3 import snapshots
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.command_line import CommandLine
+from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.deployment.checks import kms_keys, quota
 from etcd_resize_cli.deployment.release_template import check_new_stack_settings, get_parameter_defaults
 from etcd_resize_cli.diagnosis.zones.placement import suggest_safer_size

@@ -19,7 +19,7 @@ from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.cloud.network.networks import list_zones_offering_instance_type
 from etcd_resize_cli.cloud.session import account_plan
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.command_line import CommandLine
+from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.deployment.messages import change_set_summary
 from etcd_resize_cli.stack_parameters import StackParameters
 

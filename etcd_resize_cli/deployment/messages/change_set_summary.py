@@ -9,8 +9,8 @@ from typing import Any
 from etcd_resize.model.aws.kms_keys import describe_key_changes
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
 from etcd_resize_cli.deployment.messages import costs
-from etcd_resize_cli.formatting import format_size
 from etcd_resize_cli.stack_parameters import StackParameters
+from etcd_resize_cli.terminal.formatting import format_size
 
 ResourceChange = Mapping[str, Any]
 """A ``ResourceChange`` entry in the response of CloudFormation's ``DescribeChangeSet``."""

@@ -44,8 +44,8 @@ from etcd_resize_cli.diagnosis.remedies.outdated_role import (
     is_role_outdated,
 )
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.stack_parameters import StackParameters
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 SECONDS_PER_MINUTE = 60
 FIRST_ROLE_REVISION_FOR_ALARM_EMAIL = 37

@@ -24,7 +24,6 @@ from etcd_resize.model.health.report import (
     HEALTHY,
     HealthReport,
 )
-from etcd_resize_cli import formatting
 from etcd_resize_cli.cloud.cloudformation import stacks
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import (
     StackKind,
@@ -33,12 +32,13 @@ from etcd_resize_cli.cloud.cloudformation.stack_kinds import (
 )
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.diagnosis import findings, observation
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import GlobalOptions
-from etcd_resize_cli.terminal import get_terminal_width
+from etcd_resize_cli.terminal import formatting
+from etcd_resize_cli.terminal.screen import get_terminal_width
 
 FIRST_BATCH_TIMEOUT_SECONDS = 3.0
 """Clusters that respond within this time are printed together in sorted order. Later ones are printed as they

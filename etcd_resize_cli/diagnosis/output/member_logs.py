@@ -18,12 +18,12 @@ from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.maintenance import log_keys
 from etcd_resize.model.maintenance.log_keys import StoredLog
 from etcd_resize.model.maintenance.maintenance_operations import LogUploads, UploadMemberLogs
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, require_updatable
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.streams import escape_output
+from etcd_resize_cli.terminal.activity import report_activity
+from etcd_resize_cli.terminal.streams import escape_output
 
 MEMBER_LOGS_OUTPUT = "MemberLogs"
 """The output that only those stacks have whose functions can fetch the logs of members."""

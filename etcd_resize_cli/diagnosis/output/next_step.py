@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.cloudformation import stacks
 from etcd_resize_cli.cloud.session import config_folder, denials
 from etcd_resize_cli.cloud.session.account import Account
@@ -13,7 +12,8 @@ from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
-from etcd_resize_cli.manual import format_reading_hints
+from etcd_resize_cli.manual.topics import format_reading_hints
+from etcd_resize_cli.terminal.activity import report_activity
 
 
 def fetch_advice(

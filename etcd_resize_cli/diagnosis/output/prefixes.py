@@ -11,7 +11,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.formatting import format_table
+from etcd_resize_cli.terminal.formatting import format_table
 
 MIB = 1024 * 1024
 MAX_PREFIXES_SHOWN = 20

@@ -20,12 +20,12 @@ from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize.planning.health.assessment import (
     Quorum,
 )
-from etcd_resize_cli import formatting
 from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.diagnosis.checks.quorum import is_split_without_majority
 from etcd_resize_cli.diagnosis.findings import Severity, choose_next_command, needs_connection
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict
+from etcd_resize_cli.terminal import formatting
 
 MIB = 1024 * 1024
 RESTART_SETTINGS = {"RestartMembers": "RestartMembers=on", "HealAfterMinutes": "HealAfterMinutes"}

@@ -14,10 +14,10 @@ from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.recovery.patroni import PatroniHandling
 from etcd_resize.model.recovery.preview import LeaseSummary
 from etcd_resize.planning.recovery.snapshot_edit import read_and_plan_snapshot_edit
-from etcd_resize_cli.activity import report_activity
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.repair.messages import client_advice, confirmation
+from etcd_resize_cli.terminal.activity import report_activity
 
 
 def download_snapshot_and_print_lease_preview(

@@ -40,8 +40,8 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.s3.snapshots import list_snapshots
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.confirmation.prompt import Prompt
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import Prompt
 from etcd_resize_cli.repair.messages import point_in_time_texts
 from etcd_resize_cli.repair.messages import prefix_restore_texts as texts
 from etcd_resize_cli.repair.messages.point_in_time_texts import PrefixSelection

@@ -15,6 +15,7 @@ from etcd_resize.model.records import get_member_record_key
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.confirmation.terms import Consequence
 from etcd_resize_cli.repair.planned_repairs import Repair
 from etcd_resize_cli.repair.state.ca_trust import CaTrust
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
@@ -25,7 +26,6 @@ from etcd_resize_cli.repair.state.state_bucket import (
     StateBucket,
 )
 from etcd_resize_cli.repair.state.state_writer import StateWriter
-from etcd_resize_cli.terms import Consequence
 
 
 @dataclass(frozen=True)

@@ -23,13 +23,13 @@ from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, find_stack, get_stack
 from etcd_resize_cli.cloud.functions.report_parser import parse_report
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.command_line import CommandLine
+from etcd_resize_cli.command_line.corrections import CommandLine
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import change_sets, replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.messages.risks import DISCOVERY_HELP
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.subcommands import restore as restore_command
 from etcd_resize_cli.subcommands import upgrade as upgrade_command
 from etcd_resize_cli.subcommands.parsers import load_subcommand

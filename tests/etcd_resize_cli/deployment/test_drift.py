@@ -9,9 +9,9 @@ import pytest
 
 from etcd_resize.aws import format_tags
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.drift import Drift, describe_next_sam_deploy
-from etcd_resize_cli.global_options import GlobalOptions
 from playground.host.tools import ROOT
 from tests.support.account.clusters import create_account
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import (
     Environment,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.manual import load_manual
+from etcd_resize_cli.manual.topics import load_manual
 from playground.client.local import Playground
 from playground.load.world import World
 from scripts import release

@@ -10,7 +10,7 @@ import importlib
 import re
 import textwrap
 
-from etcd_resize_cli.terminal import wrap_text
+from etcd_resize_cli.terminal.screen import wrap_text
 
 SAMPLE_PATTERN = re.compile(
     r"^(?P<opening>(?P<indent> *)<!-- sample: (?P<module>\w+)\.(?P<function>\w+) -->\n *```\w+\n)"

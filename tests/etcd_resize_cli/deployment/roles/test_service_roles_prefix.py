@@ -9,12 +9,12 @@ from unittest.mock import ANY, Mock
 
 import pytest
 
-from etcd_resize_cli import prompt
 from etcd_resize_cli.__main__ import build_parser
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.iam.role_prefixes import find_prefix_error
 from etcd_resize_cli.cloud.s3 import uploads
+from etcd_resize_cli.confirmation import prompt
 from etcd_resize_cli.deployment import terraform
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.roles import role_stacks, service_roles

@@ -10,12 +10,12 @@ import pytest
 from etcd_resize.model.recovery.snapshots import StoredSnapshot
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.terminal.console import create_console
 from tests.support.account.advice import run_status
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.terminal import Terminal

@@ -17,15 +17,15 @@ from typing import TypeVar
 
 from etcd_resize.errors import EtcdResizeError, Refused, Unavailable
 from etcd_resize.model.records import State
-from etcd_resize_cli.activity import hide_activity
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, find_stack
 from etcd_resize_cli.cloud.s3 import stored_state
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.outages import read_through_outage
+from etcd_resize_cli.confirmation.terms import Consequence, Terms, compare_states, compare_terms
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.terminal import is_in_foreground
-from etcd_resize_cli.terms import Consequence, Terms, compare_states, compare_terms
+from etcd_resize_cli.terminal.activity import hide_activity
+from etcd_resize_cli.terminal.screen import is_in_foreground
 
 ANNOUNCEMENT_SECONDS = 10.0
 """How long the user has to cancel a risky action."""

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from etcd_resize.model.formats.text import QUOTED_TEXT_PATTERN
-from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 
 _AWS_COMMAND_PATTERN = r"(?:cloudformation|ec2|freetier|iam|route53|s3|s3api|secretsmanager|ssm) [a-z]"
 """The words after ``aws`` in a command that calls a service."""

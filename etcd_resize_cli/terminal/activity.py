@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from time import monotonic
 from typing import Any, TextIO
 
-from etcd_resize_cli.streams import escape_output, filter_output
-from etcd_resize_cli.terminal import CONTROL_SEQUENCE, can_draw_status_line, get_terminal_width
+from etcd_resize_cli.terminal.screen import CONTROL_SEQUENCE, can_draw_status_line, get_terminal_width
+from etcd_resize_cli.terminal.streams import escape_output, filter_output
 
 SILENCE_SECONDS = 1.0
 """How long the terminal stays silent before the line appears."""

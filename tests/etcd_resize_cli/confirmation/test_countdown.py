@@ -13,7 +13,7 @@ from playground.host.tools import ROOT
 
 PROGRAM = """
 import fcntl, os, signal, sys, termios
-from etcd_resize_cli import prompt
+from etcd_resize_cli.confirmation import prompt
 prompt.ANNOUNCEMENT_SECONDS, place = float(sys.argv[1]), sys.argv[2]
 signal.signal(signal.SIGINT, signal.default_int_handler)
 if place != "other-terminal":

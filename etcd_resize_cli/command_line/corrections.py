@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from etcd_resize.model.formats.text import format_command
-from etcd_resize_cli.assignments import format_assignments, split_words
-from etcd_resize_cli.global_options import GlobalOptions
+from etcd_resize_cli.command_line.assignments import format_assignments, split_words
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 
 _MEMBER_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]*-[1-7]")
 

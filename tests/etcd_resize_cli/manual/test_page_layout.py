@@ -9,8 +9,8 @@ import pytest
 from markdown_it import MarkdownIt
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.manual import load_manual
-from etcd_resize_cli.page_layout import render_page
+from etcd_resize_cli.manual.page_layout import render_page
+from etcd_resize_cli.manual.topics import load_manual
 from tests.support.processes.terminal import run_on_terminal
 
 MANUAL = load_manual()

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.console import create_console
 from etcd_resize_cli.deployment import sam_environment
 from etcd_resize_cli.diagnosis.output import cluster_list
-from etcd_resize_cli.formatting import format_table
 from etcd_resize_cli.subcommands import status as status_command
 from etcd_resize_cli.subcommands.catalog import (
     SUBCOMMANDS,
 )
-from etcd_resize_cli.terminal import wrap_text
+from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.formatting import format_table
+from etcd_resize_cli.terminal.screen import wrap_text
 from tests.support.account.clusters import REPORT, create_account
 from tests.support.processes.terminal import COLUMNS, run_on_terminal
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.pager import page_text
+from etcd_resize_cli.terminal.pager import page_text
 from tests.support.processes.terminal import COLUMNS, ROWS, run_on_terminal
 
 LONG_TEXT = "\n".join(["line"] * ROWS)

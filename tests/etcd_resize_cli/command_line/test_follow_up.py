@@ -8,16 +8,16 @@ import shlex
 import pytest
 
 from etcd_resize_cli.__main__ import build_parser, main
-from etcd_resize_cli.console import create_console
+from etcd_resize_cli.command_line.follow_up import add_global_options
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import hcl
-from etcd_resize_cli.follow_up import add_global_options
-from etcd_resize_cli.global_options import GlobalOptions
 from etcd_resize_cli.samconfig.values import format_overrides
 from etcd_resize_cli.subcommands.catalog import (
     ONLINE_SUBCOMMAND_NAMES,
 )
 from etcd_resize_cli.subcommands.inputs import list_argument_texts, read_global_options
 from etcd_resize_cli.subcommands.parsers import load_subcommand
+from etcd_resize_cli.terminal.console import create_console
 
 GLOBAL_OPTIONS = GlobalOptions(stack="prod", region="eu-west-1", profile="on call\\1")
 AWS_OPTIONS = "--region eu-west-1 --profile 'on call\\1'"

@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
-from etcd_resize_cli import prompt
 from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
-from etcd_resize_cli.console import create_console
+from etcd_resize_cli.confirmation import prompt
+from etcd_resize_cli.confirmation.prompt import Prompt
+from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.prompt import Prompt
-from etcd_resize_cli.terms import Consequence, Terms
+from etcd_resize_cli.terminal.console import create_console
 from tests.support.account.clusters import add_maintenance_function, create_account
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.late_answers import read_late_refusal

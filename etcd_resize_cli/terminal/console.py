@@ -15,8 +15,8 @@ from rich.file_proxy import FileProxy
 from rich.status import Status
 from rich.text import Text
 
-from etcd_resize_cli.streams import FilteredStream, escape_output, filter_output
-from etcd_resize_cli.terminal import wrap_text
+from etcd_resize_cli.terminal.screen import wrap_text
+from etcd_resize_cli.terminal.streams import FilteredStream, escape_output, filter_output
 
 SPINNER_COLUMNS = 2
 

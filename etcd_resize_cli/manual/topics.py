@@ -134,7 +134,7 @@ class Manual:
 
 def load_manual() -> Manual:
     """Read the pages that are installed with the command, or those of the checkout."""
-    package = Path(__file__).parent
+    package = Path(__file__).parents[1]
     root = package / "pages" if (package / "pages").exists() else package.parent
     files = sorted(file for pattern in PAGE_GLOBS for file in root.glob(pattern))
     paths = (file.relative_to(root).as_posix() for file in files if file.stem not in MERGED_TOPICS)

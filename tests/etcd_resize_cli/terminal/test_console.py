@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from etcd_resize_cli.console import create_console
+from etcd_resize_cli.terminal.console import create_console
 from playground.host.tools import ROOT
 
 TEXTS = ["/config/:smile:/a", "[red]key", "open [/var/lib/etcd]"]

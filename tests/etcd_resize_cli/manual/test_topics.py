@@ -8,7 +8,7 @@ import pytest
 
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.manual import extract_section, load_manual
+from etcd_resize_cli.manual.topics import extract_section, load_manual
 from etcd_resize_cli.subcommands import status as status_command
 from tests.support.checkout.doc_pages import read_command_blocks
 

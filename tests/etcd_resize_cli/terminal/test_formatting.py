@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli.formatting import format_age, format_size
+from etcd_resize_cli.terminal.formatting import format_age, format_size
 
 
 @pytest.mark.parametrize(

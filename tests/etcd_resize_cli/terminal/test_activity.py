@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from etcd_resize_cli import __main__ as entry_point
-from etcd_resize_cli import activity
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.activity import hide_activity, report_activity, show_activity
-from etcd_resize_cli.console import create_console
+from etcd_resize_cli.terminal import activity
+from etcd_resize_cli.terminal.activity import hide_activity, report_activity, show_activity
+from etcd_resize_cli.terminal.console import create_console
 from tests.support.account.clusters import create_account
 from tests.support.fakes.services.scripted_aws import Response, build_error, serve_scripted_aws
 from tests.support.processes.terminal import ERASED_LINE_PATTERN, record_terminal

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Collection, Sequence
 
 from etcd_resize.model.formats.text import escape_text
-from etcd_resize_cli.terminal import get_terminal_width
+from etcd_resize_cli.terminal.screen import get_terminal_width
 
 COLUMN_GAP = "  "
 KIB = 1024

@@ -8,7 +8,7 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import Any, TextIO
 
 from etcd_resize.model.formats.text import escape_text
-from etcd_resize_cli.terminal import get_terminal_width, wrap_text
+from etcd_resize_cli.terminal.screen import get_terminal_width, wrap_text
 
 
 class FilteredStream:

@@ -12,13 +12,13 @@ from botocore.exceptions import ClientError, EndpointConnectionError
 
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.interruptions import report_if_interrupted
 from etcd_resize_cli.subcommands import why
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 TERMINATED_COMMAND = """
 import signal
 from etcd_resize_cli import __main__
-from etcd_resize_cli.interruptions import report_if_interrupted
+from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 def wait(_):
     with report_if_interrupted("outer"):
