@@ -43,7 +43,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.command_line.global_options import GlobalOptions
-from etcd_resize_cli.confirmation.prompt import announce_risks, check_after_countdown
+from etcd_resize_cli.confirmation.countdown import announce_risks, check_after_countdown
 from etcd_resize_cli.deployment import parameters, release_template, replacement
 from etcd_resize_cli.deployment.checks import preflight, user_resources
 from etcd_resize_cli.deployment.checks.release_change import find_release_change

@@ -16,7 +16,7 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY
 from etcd_resize_cli.command_line.global_options import DEFAULT_STACK_NAME, GlobalOptions
-from etcd_resize_cli.confirmation.prompt import announce_risks
+from etcd_resize_cli.confirmation.countdown import announce_risks
 from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.deployment.roles import role_stacks
 from etcd_resize_cli.errors import CommandError

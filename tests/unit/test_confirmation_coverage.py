@@ -20,9 +20,9 @@ READING_MODULES = {"rich.prompt", "getpass", "fileinput"}
 MECHANISM = {
     "prompt.py:confirm",
     "prompt.py:_ask_for_stack_name",
-    "prompt.py:announce_risks",
-    "prompt.py:_wait_for_cancellation",
-    "prompt.py:_can_read_terminal",
+    "countdown.py:announce_risks",
+    "countdown.py:_wait_for_cancellation",
+    "countdown.py:_can_read_terminal",
 }
 EXEMPTIONS = {
     "pager.py:_is_interactive": "It only checks whether there is a terminal.",

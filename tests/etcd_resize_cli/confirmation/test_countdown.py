@@ -13,8 +13,8 @@ from playground.host.tools import ROOT
 
 PROGRAM = """
 import fcntl, os, signal, sys, termios
-from etcd_resize_cli.confirmation import prompt
-prompt.ANNOUNCEMENT_SECONDS, place = float(sys.argv[1]), sys.argv[2]
+from etcd_resize_cli.confirmation import countdown
+countdown.ANNOUNCEMENT_SECONDS, place = float(sys.argv[1]), sys.argv[2]
 signal.signal(signal.SIGINT, signal.default_int_handler)
 if place != "other-terminal":
     fcntl.ioctl(2, termios.TIOCSCTTY, 0)
@@ -25,9 +25,9 @@ if place == "background":
 if place == "pipe":
     os.dup2(os.pipe()[0], 0)
 try:
-    prompt.announce_risks(["this is risky."], wait=place != "yes")
+    countdown.announce_risks(["this is risky."], wait=place != "yes")
     print("continued")
-except prompt.CommandError:
+except countdown.CommandError:
     print("cancelled")
 """
 LONG_WAIT_SECONDS = 3600.0

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
-from etcd_resize_cli.confirmation import prompt
+from etcd_resize_cli.confirmation import countdown
 from etcd_resize_cli.confirmation.prompt import Prompt
 from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.deployment.change_sets import StackChanger
@@ -170,8 +170,8 @@ def run_during_countdown(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[]
             pending.pop()()
         return False
 
-    monkeypatch.setattr(prompt, "_can_read_terminal", lambda: True)
-    monkeypatch.setattr(prompt, "_wait_for_cancellation", wait)
+    monkeypatch.setattr(countdown, "_can_read_terminal", lambda: True)
+    monkeypatch.setattr(countdown, "_wait_for_cancellation", wait)
 
 
 def test_update_during_the_countdown_is_not_overwritten(

@@ -14,7 +14,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.iam.role_prefixes import find_prefix_error
 from etcd_resize_cli.cloud.s3 import uploads
-from etcd_resize_cli.confirmation import prompt
+from etcd_resize_cli.confirmation import countdown
 from etcd_resize_cli.deployment import terraform
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.roles import role_stacks, service_roles
@@ -221,8 +221,8 @@ def test_plain_role_beside_a_prefix_role_names_the_command_that_was_meant(
 def test_default_role_can_be_cancelled_at_a_terminal_unless_yes_is_given(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(prompt, "_can_read_terminal", lambda: True)
-    monkeypatch.setattr(prompt, "_wait_for_cancellation", lambda _: True)
+    monkeypatch.setattr(countdown, "_can_read_terminal", lambda: True)
+    monkeypatch.setattr(countdown, "_wait_for_cancellation", lambda _: True)
     with pytest.raises(CommandError, match="cancelled"):
         run_role(monkeypatch, make_account(), "role")
     cast("Mock", role_stacks.create_or_update_role).assert_not_called()
