@@ -62,6 +62,7 @@ SECTIONS_TESTED_ELSEWHERE = {
     "List all clusters",
     "Database size by prefix",
     "Copy snapshots to another region",
+    "Encrypt the snapshots with your own key",
     "Restrict who can read the copies",
 }
 """The sections whose commands other test modules run."""
@@ -73,7 +74,7 @@ STOP_SECTION, PARK_SECTION, CHANGES_SECTION = (
 MEMBER_LOG_SECTION = "Read a member's log"
 HEALTH_LOG_SECTION = "Silent or failing health check"
 VOLATILE_OUTPUT_PATTERN = re.compile(
-    r"\d+\.\d+\.\d+(\.\d+)?|i-[0-9a-f]{17}|\d+ (MiB|days)|\d+%|leader|us-east-1[a-c]"
+    r"\d+\.\d+\.\d+(\.\d+)?|i-[0-9a-f]{17}|\d+ ([KM]iB|days)|\d+%|leader|us-east-1[a-c]"
 )
 """The parts of the output of ``status`` that differ between two clusters."""
 MEMBERS_TO_KILL = {
