@@ -49,10 +49,7 @@ MERGED_TOPICS = {
     "pipelines": "docs/guides/deployment-tools.md#deploy-from-a-pipeline",
     "terraform": "docs/guides/deployment-tools.md#terraform",
 }
-"""The section that replaces each former page, by the topic of that page.
-
-If users may still open such a page in a clone, its file remains, and has only links. ``help`` ignores that file.
-"""
+"""The section that replaces each former page, by the topic of that page."""
 GROUP_TITLES = {
     "docs/incidents": "Incidents",
     "docs/guides": "Guides",
@@ -137,7 +134,7 @@ def load_manual() -> Manual:
     package = Path(__file__).parents[1]
     root = package / "pages" if (package / "pages").exists() else package.parent
     files = sorted(file for pattern in PAGE_GLOBS for file in root.glob(pattern))
-    paths = (file.relative_to(root).as_posix() for file in files if file.stem not in MERGED_TOPICS)
+    paths = (file.relative_to(root).as_posix() for file in files)
     return Manual({path: (root / path).read_text(encoding="utf-8") for path in paths})
 
 

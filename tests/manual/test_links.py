@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.manual.topics import GROUP_TITLES, MOVED_LINKS, get_topic, load_manual
+from etcd_resize_cli.manual.topics import GROUP_TITLES, MERGED_TOPICS, MOVED_LINKS, get_topic, load_manual
 from playground.host.tools import ROOT
 from scripts.interface import files
 from tests.support.checkout import doc_pages
@@ -112,6 +112,9 @@ def test_help_finds_each_section_that_an_earlier_release_names_even_in_a_comment
 @pytest.mark.parametrize("archive", files.list_release_archives(), ids=lambda path: path.name)
 def test_each_printed_link_into_a_folder_of_the_manual_can_be_opened_in_a_clone(archive: Path) -> None:
     links = {link for link in list_printed_links(archive) if posixpath.dirname(link[0]) in GROUP_TITLES}
+    links = {
+        link for link in links if get_topic(link[0]) not in MERGED_TOPICS
+    }  # Only ``help`` follows these.
     assert [link for link in links if not is_valid_link_target(ROOT / link[0], link[1])] == []
 
 

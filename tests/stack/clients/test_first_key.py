@@ -14,7 +14,7 @@ from playground.host.tools import ROOT
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from playground.machines.containers import run_in_container
-from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = [pytest.mark.stack, pytest.mark.long]
@@ -57,7 +57,8 @@ def test_trial_host_writes_a_key_without_any_permission_in_aws(
         run_as_user = partial(run, "runuser", "--login", "trial", "--command")
         for file in Path(keys).glob("*.pem"):
             run_as_user(f"cat >{file.name} <<'END'\n{file.read_text(encoding='utf-8')}\nEND")
-        assert run_as_user("\n".join(write)).split()[-3:] == ["OK", "hello", "world"]
+        _login, output = read_code_samples("docs/guides/clients.md", "text")
+        assert run_as_user("\n".join(write)).split()[-3:] == output.split()
 
         printed = shell.run_verbatim([f"keys={shlex.quote(keys)}", *clean_up])
         assert "The certificates of trial are revoked" in printed

@@ -90,9 +90,9 @@ class KubernetesStack:
     def start_clients(self, commands: list[str], **registry: str) -> None:
         """Write the certificates of both clients and restart them. ``commands`` write those of Kubernetes."""
         self.desk.run_commands([self.world.playground.get_outputs("etcd")["ClientBundleCommand"]])
-        printed = self.desk.run_commands(
-            ["exec 2>notes", *commands], {DOCUMENTED_BUNDLE_FOLDER: self._kubernetes_bundle_folder}
-        )
+        # The page copies the files to the nodes. Here, the command writes them where kube-apiserver reads them.
+        commands = [f"{command} --folder {self._kubernetes_bundle_folder}" for command in commands]
+        printed = self.desk.run_commands(["exec 2>notes", *commands])
         assert yaml.safe_load(printed)["etcd"] == yaml.safe_load(self._kubeadm)["etcd"]
         self.registry.restart(**registry)
         self.server.start()

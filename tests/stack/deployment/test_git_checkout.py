@@ -61,17 +61,33 @@ def edit_size_and_preview(desk: DocShell, old_line: str, new_line: str) -> None:
     assert "joining: etcd-4, etcd-5\n" in desk.run_commands(preview_commands)
 
 
+def assert_pages_show_the_progress(progress: str) -> None:
+    _, readme_sample, _, _ = read_code_samples("README.md", "text")
+    (guide_sample,) = read_code_samples("docs/guides/resizing.md", "text")
+    for sample in (readme_sample, guide_sample):
+        assert_output_matches(progress, sample)
+
+
+def write_first_key(desk: DocShell) -> None:
+    """Write the README's key, and leave the shell set up for etcdctl."""
+    (key_step,) = read_command_blocks("README.md")["Write a key"]
+    _, _, key_output, _ = read_code_samples("README.md", "text")
+    assert desk.run_commands(key_step).endswith(key_output)
+
+    (connect_commands,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
+    desk.run_and_keep_environment(connect_commands)
+
+
 @pytest.mark.ci
 def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playground, tmp_path: Path) -> None:
     playground, buckets_before = new_account, list_buckets(new_account)
     (*install_step, role_command, save_command), create_step, resize_step = read_command_blocks("README.md")[
         "Create and resize a cluster"
     ]
-    (status_output,) = read_code_samples("docs/guides/resizing.md", "text")
+    create_output, *_ = read_code_samples("README.md", "text")
     (resize_diff,) = read_code_samples("README.md", "diff")
     ((build_example_command, *_),) = read_command_blocks("examples/README.md")["Without TLS"]
     ((delete_command, delete_role_command),) = read_command_blocks("README.md")["Delete the cluster"]
-    (connect_commands,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
     (preview_commands,) = read_command_blocks("docs/guides/resizing.md")["Preview a change"]
     world, origin = World(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
@@ -87,7 +103,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     desk.add_playground_parameters()
     assert_nothing_is_deployed(world, desk, "sam deploy")
 
-    assert "Successfully created/updated stack - etcd " in desk.run_verbatim(create_step)
+    assert_output_matches(desk.run_verbatim(create_step), create_output)
     assert (desk.folder / ".tools/uv/bin/uv").exists()
     assert desk.run_commands(["git status --short --untracked-files=no"]) == " M samconfig.toml\n"
     assert (playground.describe_stack(STACK_NAME) or {})["RoleARN"].endswith(":role/etcd-resize")
@@ -99,7 +115,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
         "neither an environment for the existing stack nor a dry run changes anything"
     )
     edit_size_and_preview(desk, old_line, new_line)
-    assert_output_matches(follow_resize(world, desk, resize_step), status_output)
+    assert_pages_show_the_progress(follow_resize(world, desk, resize_step))
 
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
     with pytest.raises(AssertionError, match="UPDATE_ROLLBACK_COMPLETE"):
@@ -108,7 +124,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     assert (playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()) == before, (
         "the build of an example does not replace the cluster"
     )
-    desk.run_and_keep_environment([*connect_commands, "etcdctl put hello world"])
+    write_first_key(desk)
     assert_bundle_is_private(desk.config_folder)
     assert "pem" not in desk.run_commands(["git status --short"]), "nobody may commit a client's private key"
     assert desk.run_commands(["etcdctl get hello --print-value-only"]) == "world\n"
@@ -299,7 +315,7 @@ def test_function_without_its_packages_reports_that_and_rolls_back_quickly(
 def test_a_resize_without_a_checkout_changes_nothing_but_the_size(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    cli_resize_commands = read_commands_inline("docs/guides/resizing.md", "etcd-resize resize")
+    (cli_resize_commands,) = read_command_blocks("docs/guides/resizing.md")["Change the number of members"]
     world = new_world(playground, STACK_NAME)
     world.resize(1, Members="green", VolumeSize="30", ClientCidr="127.0.0.0/9")
     before, first = world.playground.get_stack_parameters(world.stack), world.fingerprint_machines()

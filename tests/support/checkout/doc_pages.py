@@ -43,9 +43,12 @@ def read_command_blocks(page: str) -> dict[str, list[list[str]]]:
 
 
 def read_code_samples(page: str, language: str) -> list[str]:
-    """Return the text of a page's code blocks in the given language, such as ``yaml``, in order."""
+    """Return the text of a page's code blocks in the given language, such as ``yaml``, in order.
+
+    The blocks that ``tests.support.samples`` fills are left out. A comment stands above each of them.
+    """
     matches = re.findall(
-        rf"^{FENCE}{language}\n(.*?)^{FENCE}$",
+        rf"(?<!-->\n)^{FENCE}{language}\n(.*?)^{FENCE}$",
         (ROOT / page).read_text(encoding="utf-8"),
         re.DOTALL | re.MULTILINE,
     )
