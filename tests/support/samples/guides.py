@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import subprocess
 from collections.abc import Iterator
 from contextlib import chdir, contextmanager
 from pathlib import Path
@@ -24,6 +25,7 @@ from tests.support.samples.incidents import connect, create_monitored_stack, rea
 
 UPGRADE = f"upgrade 3.7.5#sha256={'a' * 64}"
 """The upgrade of the guide. The checksum takes the place of the lookup on github.com."""
+USER_DATA = "#cloud-config\npackages: [htop]\n"
 
 
 @contextmanager
@@ -107,9 +109,18 @@ def show_adoption() -> str:
 
 def show_user_data() -> str:
     with enter_empty_folder():
-        Path("user-data.yaml").write_text("#cloud-config\npackages: [htop]\n", encoding="utf-8")
+        Path("user-data.yaml").write_text(USER_DATA, encoding="utf-8")
         output = run(connect(create_monitored_stack()), "user-data user-data.yaml")
     return select_lines(output, "^#cloud-", "^packages:")
+
+
+def show_new_user_data() -> str:
+    """Run the guide's commands. A shell encodes the document, and expands the command's arguments."""
+    ((encode, command),) = read_command_blocks("docs/guides/user-data.md")["Pass your document to the stack"]
+    with enter_empty_folder():
+        Path("user-data.yaml").write_text(USER_DATA, encoding="utf-8")
+        expanded = subprocess.check_output(["sh", "-euc", f"{encode}\necho {command}"], text=True)
+    return select_lines(run_change(expanded.removeprefix("etcd-resize ")), "^etcd: ")
 
 
 # --- Snapshots, certificates and alarms ---
