@@ -6,8 +6,11 @@ import argparse
 import sys
 from collections.abc import Mapping, Sequence
 
-from etcd_resize.errors import Refused
+from etcd_resize.errors import REPAIR_COMMAND, Refused
+from etcd_resize.model.health.report import HealthReport
+from etcd_resize.planning.health.assessment import assess_cluster, join_names
 from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
+from etcd_resize.planning.recovery.standing import list_fallback_instances
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
@@ -15,11 +18,12 @@ from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.deployment import parameters, release_template
+from etcd_resize_cli.deployment import parameters, release_template, replacement
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.checks.release_change import announce_release_change
 from etcd_resize_cli.deployment.messages import risks
 from etcd_resize_cli.deployment.roles import service_roles
+from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.errors import UpdateError
 from etcd_resize_cli.subcommands.inputs import read_command_line
@@ -125,8 +129,30 @@ def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
         check_diverged_data_is_saved(report.divergences or ())
     except Refused as reason:
         raise UpdateError(str(reason)) from reason
+    _check_no_member_has_returned(changer.account, stack, report)
 
     changer.announce(
         risks.describe_data_risk(report),
         lambda: risks.describe_data_risk(fetch_health_report(changer.account, stack)),
     )
+
+
+def _check_no_member_has_returned(account: Account, stack: Stack, report: HealthReport) -> None:
+    """Raise UpdateError if an abandoned member is within reach again, and ``repair`` can still take it back."""
+    state = replacement.try_read_state(account, stack) if report.unstopped else None
+    instance_ids = set(report.unstopped).intersection(list_fallback_instances(state) if state else ())
+    if not instance_ids:
+        return
+
+    returned = [
+        member
+        for member in assess_cluster(report, list_instances(account, stack)).members
+        if member.instance
+        and member.instance.id in instance_ids
+        and (member.instance.is_stopped or member.figures.has_agent_answered)
+    ]
+    if returned:
+        raise UpdateError(
+            f"nothing was changed, because {join_names(returned)} may have returned with the newest data, and no new"
+            f" cluster has started. To continue from that data, or to give it up, run {REPAIR_COMMAND}"
+        )

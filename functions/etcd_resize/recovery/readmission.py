@@ -12,7 +12,11 @@ from etcd_resize.model.records import ManagedMember, State
 from etcd_resize.model.recovery.request import RecoveryReply, RecoveryRequest
 from etcd_resize.planning.recovery.phases import enter_stopping_with_returned_members
 from etcd_resize.planning.recovery.plans import SurvivingMembers
-from etcd_resize.planning.recovery.standing import list_fallback_instances, list_returned_members
+from etcd_resize.planning.recovery.standing import (
+    is_before_point_of_no_return,
+    list_fallback_instances,
+    list_returned_members,
+)
 from etcd_resize.recovery.locking import build_lock_request
 
 
@@ -35,28 +39,30 @@ def readmit_returned_members(
         if members:
             lock.write_state(enter_stopping_with_returned_members(lock.state, members, request.run_id))
 
-    return {"Returned": ", ".join(sorted(managed.name for managed in members))}
+    names = {managed.name for managed in members} - set(request.give_up)
+    return {"Returned": ", ".join(sorted(names))}
 
 
 def _select_members(
     state: State, request: RecoveryRequest, survivors: SurvivingMembers
 ) -> list[ManagedMember]:
-    """Return the members to take back. The silent ones come with the others, because they may have newer data.
+    """Return the members to take back. If one has returned, all come back, so that no earlier consent stays in force.
 
     While all of them are silent, their zone may still be down, so the way through a stack update stays open.
     """
-    if state.checkpoint:
+    if state.checkpoint and not is_before_point_of_no_return(state):
         return []
 
     fallback_instances = list_fallback_instances(state, survivors)
     members = [
         managed
-        for managed in list_returned_members(state, survivors)
-        if managed.instance in fallback_instances and managed.name not in request.give_up
+        for managed in survivors.members
+        if managed.instance in fallback_instances and not survivors.is_instance_terminated(managed)
     ]
     is_any_within_reach = any(
         managed in survivors.responding_members or survivors.is_instance_stopped(managed)
-        for managed in members
+        for managed in list_returned_members(state, survivors)
+        if managed in members and managed.name not in request.give_up
     )
     return members if is_any_within_reach else []
 

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.model.records import REPLACING, State
+from etcd_resize.model.records import REPLACING, STOPPED, State
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery import stakes
 from etcd_resize.recovery import procedure, sources
@@ -90,6 +90,36 @@ def test_stopped_member_with_newer_data_comes_back_beside_a_running_one() -> Non
     assert get_served_writes(world) == writes
 
 
+def decline(world: SweptStack, line: str) -> Terminal:
+    return SweptCluster(world).account.run(line, Terminal(lambda _: "no"))
+
+
+def test_declined_repair_gives_up_no_returned_member() -> None:
+    world = situations.stop_instances(situations.return_abandoned_cluster(3, is_fenced=False), 1)
+    assert world.write()
+    writes = situations.stop_instances(world, 2, 3).collect_kept_writes()
+    assert decline(world, "etcd-resize repair --give-up etcd-2,etcd-3").exit_status
+
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
+def test_members_that_return_after_another_was_taken_back_keep_their_writes() -> None:
+    world = situations.break_hosts(give_up_all_members_without_replacing_them(), 1, 2, 3, is_disk_full=False)
+    world.set_power(get_instance(world, 1), is_powered=True)
+    assert decline(world, "etcd-resize repair").exit_status
+    situations.stop_instances(world, 1)
+    for number in (2, 3):
+        world.set_power(get_instance(world, number), is_powered=True)
+    assert world.write()
+    writes = situations.stop_instances(world, 2, 3).collect_kept_writes()
+
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
 def test_repeated_abandoning_does_not_close_the_way_back() -> None:
     world = situations.abandon_whole_cluster()
     writes = world.collect_kept_writes()
@@ -101,6 +131,53 @@ def test_repeated_abandoning_does_not_close_the_way_back() -> None:
     run(world, "etcd-resize repair").check_exit_status()
 
     assert get_served_writes(world) == writes
+
+
+def test_interrupted_second_attempt_does_not_close_the_way_back() -> None:
+    world = situations.abandon_whole_cluster()
+
+    def interrupt() -> None:
+        if world.state.recovery.phase == STOPPED:
+            raise KeyboardInterrupt
+
+    world.before_side_effect = interrupt
+    run(world, "etcd-resize repair --abandon etcd-1 --yes")
+    world.before_side_effect = lambda: None
+    assert world.state.checkpoint
+
+    world.clock.sleep(600)
+    situations.break_hosts(world, 1, is_in_failed_zone=False, is_firewalled=False, has_crashed=False)
+    assert world.write()
+    writes = situations.stop_instances(world, 1).collect_kept_writes()
+
+    run(world, "etcd-resize repair").check_exit_status()
+
+    assert get_served_writes(world) == writes
+
+
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_advised_replacement_is_refused_once_the_member_has_returned(*, is_fenced: bool) -> None:
+    world = situations.return_abandoned_cluster(is_fenced=is_fenced)
+    writes = world.collect_kept_writes()
+
+    refusal = run(world, "etcd-resize replace etcd-1 --yes")
+
+    assert refusal.error.splitlines()[0].endswith(", run etcd-resize repair")
+    run(world, "etcd-resize repair").check_exit_status()
+    assert get_served_writes(world) == writes
+
+
+def test_returned_member_can_be_replaced_after_it_was_given_up() -> None:
+    world = situations.return_abandoned_cluster()
+    assert recover_without_replacements(world, ["etcd-1"]).is_whole_cluster
+
+    run(world, "etcd-resize replace etcd-1 --yes").check_exit_status()
+
+
+def test_silent_abandoned_member_can_be_replaced() -> None:
+    world = situations.break_hosts(situations.abandon_whole_cluster(), 1, is_in_failed_zone=False)
+
+    run(world, "etcd-resize replace etcd-1 --yes").check_exit_status()
 
 
 def test_silent_abandoned_member_leaves_the_way_through_an_update_open() -> None:
