@@ -797,3 +797,38 @@ def test_tags_that_the_role_of_release_0_17_may_not_pass_on_lead_to_its_update(
     shell.deploy(["etcd-resize role", add_tag])
     assert world.fingerprint_machines() == machines
     world.delete()
+
+
+@pytest.mark.long
+@with_release_0_17
+def test_this_command_finishes_the_recoveries_of_release_0_17_and_keeps_a_returned_member(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "halfway")
+    parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
+    assert playground.deploy(world.stack, parameters, template=release.template).ok
+    shell = DocShell(world, tmp_path)
+    released_command = install_released_command(release, tmp_path / "released")
+
+    def begin_recovery_with_released_command() -> str:
+        """Give up the only member, whose replacement then fails, and return its instance."""
+        shell.run_commands(["etcd-resize snapshot"])
+        instance = world.get_machine(1).instance
+        stop_members(world, [1])
+        with world.inject_fault("no-capacity", "us-east-1a"):
+            shell.run_verbatim([f"! {released_command} --stack halfway repair --give-up halfway-1 --yes"])
+        return instance
+
+    put_key(world, b"kept")
+    assert "do not know" in shell.run_commands(["! etcd-resize restore --prefix k --before 1m --yes"])
+    begin_recovery_with_released_command()
+    assert "1 of 1 members are healthy" in shell.run_commands(["etcd-resize repair --yes"])
+    assert read_test_keys(world) == {b"kept"}
+
+    instance = begin_recovery_with_released_command()
+    playground.client("ec2").start_instances(InstanceIds=[instance])
+    world.wait_for_healthy_voters(1)
+    stop_members(world, [1])
+
+    assert "rescue-the-data-of-a-member" in shell.run_commands(["! etcd-resize repair --yes"])
+    assert world.get_machine(1).instance == instance
