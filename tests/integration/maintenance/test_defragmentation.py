@@ -42,9 +42,7 @@ LARGE_VALUE = "x" * 500_000
 def test_full_database_accepts_writes_after_the_documented_commands(
     etcd: Path, tmp_path: Path, addresses: list[str]
 ) -> None:
-    (no_space_commands,) = read_command_blocks("docs/reference/earlier-releases.md")[
-        "Compact a full database by hand"
-    ]
+    (no_space_commands,) = read_command_blocks("docs/earlier-releases.md")["Compact a full database by hand"]
     identity = Identity("full", "full-1", addresses[0])
     settings = (("ETCD_QUOTA_BACKEND_BYTES", str(QUOTA_BYTES)),)
     spec = MemberSpec(identity, "full", settings=settings)
@@ -110,9 +108,7 @@ def fill_database(gateway: EtcdClient, member: Member) -> None:
 def test_defragmentation_shrinks_every_database_and_handles_the_leader_last(
     hand_made: Callable[[int], UnmanagedCluster], etcd: Path
 ) -> None:
-    (no_space_commands,) = read_command_blocks("docs/reference/earlier-releases.md")[
-        "Compact a full database by hand"
-    ]
+    (no_space_commands,) = read_command_blocks("docs/earlier-releases.md")["Compact a full database by hand"]
     cluster = hand_made(3)
     gateway = EtcdClient(cluster.endpoints)
     leader = make_leader(gateway, "m1")

@@ -617,7 +617,7 @@ def test_manual_repairs_a_stack_whose_snapshots_and_certificates_have_bucket_key
     assert "kms:Decrypt" in shell.run_commands(["! etcd-resize status"])
     machines = world.fingerprint_machines()
 
-    (snapshot_command,) = read_commands_inline("docs/reference/earlier-releases.md", "etcd-resize snapshot")
+    (snapshot_command,) = read_commands_inline("docs/earlier-releases.md", "etcd-resize snapshot")
     shell.run_commands(["etcd-resize deploy", snapshot_command])
     operator = DocShell(world, tmp_path / "operator").use_policy("on-call")
     assert "1 of 1 members are healthy" in operator.run_commands(["etcd-resize status"])

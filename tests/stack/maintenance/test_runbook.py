@@ -95,9 +95,7 @@ def read_sections() -> dict[str, list[list[str]]]:
         **read_command_blocks("docs/incidents/README.md"),
         **read_command_blocks("docs/incidents/after-recovery.md"),
         **read_command_blocks("docs/incidents/database-full.md"),
-        **select_section(
-            read_command_blocks("docs/reference/earlier-releases.md"), "Compact a full database by hand"
-        ),
+        **select_section(read_command_blocks("docs/earlier-releases.md"), "Compact a full database by hand"),
         **read_command_blocks("docs/incidents/dead-member.md"),
         **read_command_blocks("docs/incidents/deleted-keys.md"),
         **read_command_blocks("docs/incidents/deleted-resources.md"),

@@ -48,7 +48,7 @@ def fetch_cluster_state(world: World) -> str:
 
 def force_new_cluster(world: World, machine: Machine) -> None:
     """Make this machine the only member, as the page describes. Without systemd, act on the etcd process."""
-    force_new_cluster_commands, _ = read_command_blocks("docs/reference/earlier-releases.md")[
+    force_new_cluster_commands, _ = read_command_blocks("docs/earlier-releases.md")[
         "Repair a lost quorum by hand"
     ]
     copy_data_commands, _ = read_command_blocks("docs/incidents/manual-repair.md")[
@@ -63,7 +63,7 @@ def force_new_cluster(world: World, machine: Machine) -> None:
 
 def disable_member(world: World, machine: Machine) -> None:
     """Stop the member permanently, as the page describes. Without systemd, turn off the machine."""
-    (disable_etcd_command,) = read_commands_inline("docs/reference/earlier-releases.md", "systemctl disable")
+    (disable_etcd_command,) = read_commands_inline("docs/earlier-releases.md", "systemctl disable")
     if machine.kind == "process":
         world.playground.kill(machine)
     else:
@@ -73,9 +73,7 @@ def disable_member(world: World, machine: Machine) -> None:
 def test_manual_repair_restores_the_quorum_and_keeps_the_data(
     somewhere: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    _, replace_commands = read_command_blocks("docs/reference/earlier-releases.md")[
-        "Repair a lost quorum by hand"
-    ]
+    _, replace_commands = read_command_blocks("docs/earlier-releases.md")["Repair a lost quorum by hand"]
     write_login_commands, set_user_data_commands = read_command_blocks("docs/incidents/manual-repair.md")[
         "Log in to an instance"
     ]

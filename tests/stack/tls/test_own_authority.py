@@ -60,7 +60,7 @@ def deploy_release(release: BuiltRelease, world: World, **parameters: str) -> De
 
 
 def read_search_commands() -> list[list[str]]:
-    return read_command_blocks("docs/reference/earlier-releases.md")["Find a published CA key"]
+    return read_command_blocks("docs/earlier-releases.md")["Find a published CA key"]
 
 
 def find_bucket(shell: DocShell, world: World) -> str:
