@@ -69,6 +69,8 @@ class StackOperations:
         self.needs_confirmation = needs_confirmation
         self.stack = stack
         """The stack as it was after the last update."""
+        self.abort_message = Prompt.abort_message
+        """What a declined or outdated question says about the effect of the command."""
         self.instances = InstanceControl(account, stack, console)
 
     # --- The user ---
@@ -81,7 +83,8 @@ class StackOperations:
         ``Prompt.confirm`` explains the other arguments, and when the confirmation is refused.
         """
         self.console.print("\n".join(lines))
-        return Prompt(self.account, self.stack, self.needs_confirmation).confirm(shown, observe, get_terms)
+        prompt = Prompt(self.account, self.stack, self.needs_confirmation, abort_message=self.abort_message)
+        return prompt.confirm(shown, observe, get_terms)
 
     def wait_until(self, condition: Callable[[], bool], timeout_seconds: float, description: str) -> bool:
         """Show progress until ``condition`` holds or the timeout expires, and return whether it holds."""

@@ -78,6 +78,15 @@ def test_return_is_recorded_before_the_instance_starts(monkeypatch: pytest.Monke
     assert not state.checkpoint.can_resume
 
 
+def test_declined_question_does_not_hide_that_members_were_taken_back() -> None:
+    world = situations.return_abandoned_cluster()
+
+    terminal = SweptCluster(world).account.run("etcd-resize repair", Terminal(lambda _: "no"))
+
+    assert "the repair has not finished" in terminal.error
+    assert "no majority" not in terminal.output
+
+
 def test_stopped_member_with_newer_data_comes_back_beside_a_running_one() -> None:
     world = situations.stop_instances(situations.return_abandoned_cluster(3, is_fenced=False), 1)
     assert world.write()
