@@ -50,6 +50,12 @@ EXEMPTIONS: tuple[Exemption, ...] = (
         "The refusal first names the security group, which is the cause. The restart is only for members that hang.",
     ),
     Exemption(
+        "^restore-deleted-database",
+        r"^for-good: silent-agent",
+        "other data is served|a refusal is skipped|further step",
+        "Only its agent can show that files were deleted. A member with a silent agent is saved through its etcd.",
+    ),
+    Exemption(
         "^healing-stopped-member",
         r"instances\.start\(|unanswered .*write_member_outages",
         "further step: (begin a replacement|remove etcd-2|terminate etcd-2)",

@@ -93,7 +93,7 @@ def _fill_newest_disks(operation: Operation) -> None:
 
 def _stop_newest_instances(operation: Operation) -> None:
     instances = _list_newest_instances(operation)
-    with operation.ledger.excuse_destruction():
+    with operation.ledger.excuse_destruction(), operation.world.pause_clients():
         for instance in instances:
             operation.world.set_power(instance, is_powered=False)
 
