@@ -51,12 +51,13 @@ def test_all_members_get_a_newer_image_automatically(
     # A warm function caches image information for an hour.
     with world.inject_fault("cold", "patched-etcd-health"):
         candidate = fetch_health_report(world)["members"][0]
-        assert (candidate["image"], candidate["newer_image"], candidate["image_days"] > 30) == (
+        assert (candidate["image"], candidate["newer_image"], candidate["image_days"] > 14) == (
             OLD_IMAGE,
             "",
             True,
         )
-        desk.deploy(enable_refresh_commands, {"Tue-03:00": choose_current_hour_as_refresh_window()})
+        window = choose_current_hour_as_refresh_window()
+        desk.deploy(enable_refresh_commands, {"Tue-03:00": window, "RefreshDays=30": "RefreshDays=14"})
         assert (fetch_health_report(world)["warnings"], fetch_health_report(world)["refreshing"]) == ([], "")
         newest = {images.TRIXIE.get_ssm_parameter_name(): NEWER_IMAGE}
         with world.write_in_background_and_verify(), world.inject_fault("images.json", json.dumps(newest)):
