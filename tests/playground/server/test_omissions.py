@@ -42,7 +42,7 @@ def test_a_failed_creation_is_explained_without_optional_fields(
         command.main(["--stack", "sparse", "why"])
         assert "it was told to fail" in capsys.readouterr().out
         assert command.main(["--stack", "sparse", "resize", "3"]) == 1
-        assert "the first deploy of sparse failed" in capsys.readouterr().err
+        assert "accepts no update in ROLLBACK_COMPLETE" in capsys.readouterr().err
     assert cloud.delete("sparse") == "DELETE_COMPLETE"
 
 
