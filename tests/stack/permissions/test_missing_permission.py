@@ -123,7 +123,7 @@ def test_advice_grants_what_aws_newly_needs_and_keeps_the_attached_policies(
     for _ in UNCOVERED_ACTIONS:
         if world.status != "CREATE_COMPLETE":
             assert "is up to date" in output
-            (line,) = NEXT_COMMAND_PATTERN.findall(output)
+            line = NEXT_COMMAND_PATTERN.findall(output)[-1]  # In a chain of commands, role prints one, too.
             output = desk.run_verbatim([f"{line} || true"])
     assert world.status == "CREATE_COMPLETE", output
     attached = iam.list_attached_role_policies(RoleName=format_role_name(prefix))["AttachedPolicies"]
