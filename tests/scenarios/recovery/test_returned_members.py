@@ -13,6 +13,7 @@ from etcd_resize.model.records import REPLACING, STOPPED, State
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery import stakes
 from etcd_resize.recovery import procedure, sources
+from etcd_resize_cli.repair.operations import StackOperations
 from tests.support.account.advice import find_offer
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.builders import events
@@ -276,16 +277,43 @@ def test_given_up_members_stay_given_up_and_are_not_said_to_lack_data() -> None:
     assert "No member" not in terminal.output
 
 
-def test_given_up_members_that_were_started_and_stopped_again_keep_their_writes() -> None:
-    world = situations.break_hosts(give_up_all_members_without_replacing_them(), 1, 2, 3, is_disk_full=False)
+def start_write_and_stop(world: SweptStack) -> frozenset[float]:
+    """Let the three stopped members serve one more write, and return all writes that they have."""
     world.clock.sleep(600)
     for instance in world.hosts:
         world.set_power(instance, is_powered=True)
     assert world.write()
-    writes = situations.stop_instances(world, 1, 2, 3).collect_kept_writes()
+    return situations.stop_instances(world, 1, 2, 3).collect_kept_writes()
+
+
+def test_given_up_members_that_were_started_and_stopped_again_keep_their_writes() -> None:
+    world = situations.break_hosts(give_up_all_members_without_replacing_them(), 1, 2, 3, is_disk_full=False)
+    writes = start_write_and_stop(world)
 
     run(world, "etcd-resize repair").check_exit_status()
 
+    assert get_served_writes(world) == writes
+
+
+@pytest.mark.parametrize("options", ["", "--yes"], ids=["asked", "not-asked"])
+@pytest.mark.parametrize("command", ["repair", "restore {snapshot}"], ids=["repair", "restore"])
+def test_given_up_members_that_ran_after_the_preview_keep_their_writes(
+    monkeypatch: pytest.MonkeyPatch, command: str, options: str
+) -> None:
+    world = situations.break_hosts(give_up_all_members_without_replacing_them(), 1, 2, 3, is_disk_full=False)
+    writes: set[float] = set()
+    confirm = StackOperations.confirm
+
+    def confirm_after_a_write(*arguments: object) -> object:
+        writes.update(start_write_and_stop(world))
+        return confirm(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(StackOperations, "confirm", confirm_after_a_write)
+        refusal = run(world, f"etcd-resize {command.format(snapshot=world.bucket.snapshots[0])} {options}")
+
+    assert "bring it back with etcd-resize repair" in refusal.error
+    run(world, "etcd-resize repair").check_exit_status()
     assert get_served_writes(world) == writes
 
 
