@@ -190,9 +190,8 @@ def _is_restart_futile(member: AssessedMember, situation: Situation) -> bool:
         return False
 
     # EC2 does not show a reboot, so only the health function knows about its own.
-    if situation.report.has_quorum and member.name in situation.report.list_affected_members(
-        "restart-failed"
-    ):
+    failed_names = situation.report.list_affected_members("restart-failed")
+    if situation.report.has_quorum and member.name in failed_names:
         return True
     return instance.state == "running" and instance.seconds_since_restart < max_seconds
 

@@ -255,9 +255,8 @@ class PrefixRestoreRun:
                     raise _MissingStateError(response["Gap"])
 
                 plan = response["Plan"]
-                if (
-                    request.before and not plan.recorded_time
-                ):  # An update of the stack has rolled back meanwhile.
+                if request.before and not plan.recorded_time:
+                    # An update of the stack has rolled back meanwhile.
                     raise CommandError(OLD_FUNCTIONS_TEXT)
                 if plan.next_key is None:
                     return PrefixComparison(snapshot, plan, response["Obstacle"])
