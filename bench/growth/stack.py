@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import cycle
+
 from bench.growth import clients
 from bench.growth.methods import (
     INITIAL_SIZE,
@@ -17,9 +19,12 @@ from playground.load.observer import has_healthy_voters
 from playground.load.world import World
 from playground.machines.process_machine import CONFIG_DIR
 
-BOOT_SECONDS = 6
-"""The simulated time to install etcd. It ensures that the function is already waiting when the measurement starts,
-as on AWS."""
+BOOT_SECONDS = (6.0, 6.4, 6.1, 6.5, 6.2, 6.6, 6.3)
+"""The simulated times to install etcd, which the growths use in turn.
+
+Each ensures that the function is already waiting when the measurement starts, as on AWS. By then, it polls about every
+0.7 seconds. With a single value, a stack would gain or lose the same part of that pause in every growth.
+"""
 
 
 class StackMethod:
@@ -27,6 +32,7 @@ class StackMethod:
 
     def __init__(self, world: World) -> None:
         self._world = world
+        self._boot_seconds = cycle(BOOT_SECONDS)
 
     def grow(self) -> GrowthMeasurement:
         """Update the stack to ``TARGET_SIZE`` members under load, and measure the duration and write latency.
@@ -36,7 +42,7 @@ class StackMethod:
         """
         world = self._world
         with (
-            world.inject_fault("boot-seconds", str(BOOT_SECONDS)),
+            world.inject_fault("boot-seconds", str(next(self._boot_seconds))),
             world.connect() as gateway,
             clients.run_writers(world.endpoints, world.client_bundle) as writers,
         ):
