@@ -402,6 +402,7 @@ class RecoveryStateMachine(RuleBasedStateMachine):
             self.transcript.append(f"{event} in the phase {phase}")
             if event == "kill and roll back":
                 self.world.drop_fields_unknown_to_release_0_6()
+                self.ledger.keep_consent_after_recovery()
             if event.startswith("kill"):
                 raise Killed
             name = self.world.state.bootstrap_member.partition("@")[0] or "etcd-1"
@@ -584,6 +585,22 @@ def test_advice_leads_out_of_an_interruption_in_each_phase(phase: str, event: st
         machine.cause_outage(["terminate", "terminate", "terminate" if phase == REPLACING else None])
         machine.repair_and_maybe_decline((phase, 0, event), confirms=True)
     assert f"{event} in the phase {phase}" in machine.transcript
+    machine.teardown()
+
+
+@pytest.mark.parametrize("event", ["kill", "kill and roll back"])
+def test_advice_leads_out_if_only_a_given_up_member_outlives_an_interrupted_repair(event: str) -> None:
+    machine = RecoveryStateMachine()
+    machine.create_stack(3)
+    machine.cause_outage_and_repair(
+        outage=["terminate", "crash", "fill disk"],
+        interruption=(BOOTSTRAPPING, 0, event),
+        deletes_alarm=False,
+        gives_up=True,
+    )
+    assert f"{event} in the phase {BOOTSTRAPPING}" in machine.transcript
+
+    machine.cause_outage([None, "terminate"])
     machine.teardown()
 
 

@@ -32,6 +32,8 @@ class WriteLedger:
         """The IDs of the instances and the names of the snapshots that the user has given up."""
         self._running_consents: list[set[str]] = []
         """What each running command has given up. A colleague's command can run during a question."""
+        self._lasting_consent: set[str] = set()
+        """What stays given up after its recovery has ended."""
         self._running_terminals: list[Terminal] = []
         self._out_of_service: set[str] = set()
         """The given-up instances that were not seen to serve at that time."""
@@ -89,7 +91,12 @@ class WriteLedger:
             if EARLY_SNAPSHOT_PATTERN.search(terminal.output):
                 self._waived |= self._late_writes
             if not (self._world.state.recovery.unfinished or self.is_deleting()):
-                self._withdraw_consent(self._given_up.difference(*self._running_consents))
+                ended = self._given_up.difference(self._lasting_consent, *self._running_consents)
+                self._withdraw_consent(ended)
+
+    def keep_consent_after_recovery(self) -> None:
+        """Let the present consent outlast its recovery, whose record no longer shows which disks are abandoned."""
+        self._lasting_consent |= self._given_up
 
     def set_snapshots_aside_if_restoring(self, line: str) -> None:
         """Count the present snapshots as kept if the command line goes back to one. The user can restore them."""
