@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.engine.survivors import SurvivorReader
 from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.data_verdict import GONE
 from etcd_resize.model.records import ManagedMember
-from etcd_resize.planning.recovery.plans import SurvivingMembers, mark_unknown_if_unwritable
+from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize.planning.recovery.standing import get_replacing_recovery, list_returned_members_within_reach
 
 
@@ -33,17 +36,11 @@ def check_no_member_has_returned(stack: ManagedStack) -> None:
 
 def _observe_members(stack: ManagedStack, members: tuple[ManagedMember, ...]) -> SurvivingMembers:
     """Return what the agents and EC2 report about these members."""
-    instances = stack.services.instances
-    reported = stack.services.proxy.get_instance_statuses(managed.identity for managed in members)
-    statuses = {identity: mark_unknown_if_unwritable(status) for identity, status in reported.items()}
+    survivors = SurvivorReader(stack.services).read(members)
 
-    ec2_states = {
-        managed.instance: instances.get_state_and_scheduled_stop(managed.instance).state
-        for managed in members
-    }
     launch_times = {
-        instance: instances.read_launch_time(instance)
-        for instance, ec2_state in ec2_states.items()
+        instance: stack.services.instances.read_launch_time(instance)
+        for instance, ec2_state in survivors.ec2_states.items()
         if ec2_state == "stopped"
     }
-    return SurvivingMembers(members, statuses, ec2_states, launch_times)
+    return replace(survivors, launch_times=launch_times)

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable
-from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
+from functools import cached_property
 
 from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import estimate_first_member_bytes, find_starting_members
+from etcd_resize.engine.survivors import SILENCE_RETRY_SECONDS, SurvivorReader
 from etcd_resize.errors import (
     Forbidden,
     LockedOut,
@@ -21,9 +22,7 @@ from etcd_resize.errors import (
     Unavailable,
     Unreached,
 )
-from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.formats.text import format_command
-from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import (
     ClusterView,
     DesiredMember,
@@ -31,7 +30,7 @@ from etcd_resize.model.membership import (
     compute_quorum_size,
     parse_host,
 )
-from etcd_resize.model.records import BOOTSTRAPPING, ManagedMember, State
+from etcd_resize.model.records import BOOTSTRAPPING, State
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.health.assessment import SILENCE_TIMEOUT_SECONDS
 from etcd_resize.planning.recovery.fencing import compute_min_voter_count
@@ -40,13 +39,10 @@ from etcd_resize.planning.recovery.plans import (
     SurvivingMembers,
     find_running_members,
     find_too_old_to_stop_error,
-    mark_unknown_if_unwritable,
 )
 from etcd_resize.planning.recovery.survivors import is_current_cluster
 from etcd_resize.recovery.last_members import read_last_known_members
 from etcd_resize.recovery.preparation import DataPreparation
-
-SILENCE_RETRY_SECONDS = 2.0
 
 logger = logging.getLogger(__name__)
 
@@ -66,9 +62,11 @@ class RecoveryObserver:
     _stack: ManagedStack
     _preparation: DataPreparation
     _request: RecoveryRequest
-    _termination_cache: dict[str, bool] = field(default_factory=dict)
-    _silent_instances: set[str] = field(default_factory=set)
-    """The instances whose agents have stayed silent for a whole timeout, and are not awaited again."""
+
+    @cached_property
+    def _survivor_reader(self) -> SurvivorReader:
+        """Return the one reader of this recovery, which remembers the agents that have stayed silent."""
+        return SurvivorReader(self._stack.services)
 
     def observe_and_check_recoverable(self, state: State) -> Observation:
         """Observe the cluster and its instances, and raise Refused if a repair or restore is impossible.
@@ -162,66 +160,13 @@ class RecoveryObserver:
         return view
 
     def read_instance_statuses(self, state: State) -> SurvivingMembers:
-        """Return the status of each member's instance, and ask an agent again for a while if it misses a request."""
-        clock = self._stack.services.clock
-        deadline = clock.monotonic() + SILENCE_TIMEOUT_SECONDS
-        survivors = self._read_instance_statuses_once(state.members)
-        self._silent_instances.difference_update(managed.instance for managed in survivors.responding_members)
-
-        while True:
-            awaited = self._list_awaited_members(survivors)
-            if not awaited:
-                break
-            if clock.monotonic() >= deadline:
-                self._silent_instances.update(managed.instance for managed in awaited)
-                break
-            clock.sleep(SILENCE_RETRY_SECONDS)
-            survivors = survivors.with_later_statuses(self._read_instance_statuses_once(awaited))
-        return survivors
-
-    def _list_awaited_members(self, survivors: SurvivingMembers) -> tuple[ManagedMember, ...]:
-        """Return the members whose agents are silent on a running instance, unless they are known to stay so."""
+        """Return the status of each member's instance. The agents that the user has given up on are not awaited."""
         request = self._request
-        hopeless = {*self._silent_instances, *request.unstopped_instances, *request.abandoned_instances}
-        return tuple(
-            managed
-            for managed in survivors.members
-            if survivors.get_instance_status(managed).state == UNREACHABLE
-            and not survivors.is_instance_stopped(managed)
-            and managed.instance not in hopeless
-            and managed.name not in request.give_up
-        )
+        given_up = (managed.instance for managed in state.members if managed.name in request.give_up)
+        not_awaited = {*given_up, *request.unstopped_instances, *request.abandoned_instances}
 
-    def _read_instance_statuses_once(self, members: tuple[ManagedMember, ...]) -> SurvivingMembers:
-        """Return the status of each member's instance, and EC2's state of the instances that are not ready."""
-        services = self._stack.services
-        reported = services.proxy.get_instance_statuses(managed.identity for managed in members)
-        statuses = {identity: mark_unknown_if_unwritable(status) for identity, status in reported.items()}
-        for managed in members:
-            # The agent that answers in place of a terminated instance runs on a foreign one, and gets no command.
-            if statuses[managed.identity].state != UNREACHABLE and self._is_terminated(managed.instance):
-                statuses[managed.identity] = InstanceStatus()
-
-        ec2_statuses = {
-            managed.instance: services.instances.get_state_and_scheduled_stop(managed.instance)
-            for managed in members
-            if statuses[managed.identity].state != READY and managed.instance
-        }
-        ec2_states = {
-            instance: "shutting-down" if status.is_shutting_down else status.state
-            for instance, status in ec2_statuses.items()
-        }
-        return SurvivingMembers(members, statuses, ec2_states, self._request.launch_times or {})
-
-    def _is_terminated(self, instance: str) -> bool:
-        """Return whether EC2 is known to have finished terminating an instance. Each instance is looked up once."""
-        if instance and instance not in self._termination_cache:
-            self._termination_cache[instance] = False
-            # An outage of EC2's API must not block a recovery whose agents all respond.
-            with suppress(Refused):
-                status = self._stack.services.instances.get_state_and_scheduled_stop(instance)
-                self._termination_cache[instance] = status.state == TERMINATED and not status.is_shutting_down
-        return self._termination_cache.get(instance, False)
+        survivors = self._survivor_reader.read(state.members, not_awaited)
+        return replace(survivors, launch_times=request.launch_times or {})
 
     def _read_view_and_check_no_foreign_members(self, state: State) -> ClusterView | None:
         """Read the cluster's members and health, and raise Refused if some members are outside this stack.

@@ -455,5 +455,18 @@ def test_update_keeps_returned_members_that_run(build_world: Callable[[], SweptS
     assert not world.state.bootstrap_member
 
 
+@pytest.mark.parametrize("size", [1, 3])
+def test_update_keeps_a_returned_member_whose_agent_misses_a_request(size: int) -> None:
+    world = return_first_agent(size)
+    instances = set(world.hosts)
+    mishap = world.mishaps.add(Mishap.SILENT_AGENT, get_instance(world, 1), seconds=5)
+
+    deployment = replace_all_by_update(world)
+
+    assert mishap.strike_times
+    assert "may have returned" in deployment.reason
+    assert set(world.hosts) == instances
+
+
 def test_update_replaces_given_up_members_that_have_stayed_stopped() -> None:
     assert replace_all_by_update(give_up_all_members_without_replacing_them()).ok
