@@ -6,13 +6,9 @@ import argparse
 import sys
 from dataclasses import replace
 
-from etcd_resize.model.maintenance.maintenance_operations import (
-    CompactAndDefragment,
-    CreateSnapshot,
-    DefragmentAll,
-)
+from etcd_resize.model.maintenance.maintenance_operations import CompactAndDefragment, DefragmentAll
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_project_stack
-from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, send_request
+from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, request_snapshot, send_request
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.confirmation.prompt import Prompt
@@ -86,15 +82,14 @@ def _try_to_save_history(account: Account, stack: Stack) -> bool:
     """
     try:
         with report_activity("taking a snapshot"):
-            response = send_request(account, stack, CreateSnapshot(on_demand=True))
+            uri = request_snapshot(account, stack)
     except denials.CALL_ERRORS as error:
         denials.dismiss(error)
-        print(f"Warning: cannot take a snapshot of the history: {error}", file=sys.stderr)
+        print(f"Warning: no snapshot of the history was taken: {error}", file=sys.stderr)
         print(UNSAVED_HISTORY_NOTICE, file=sys.stderr)
         return False
 
-    if uri := response.get("Snapshot"):  # A cluster that is not complete yet has no history.
-        print(f"Snapshot: {uri}", flush=True)
+    print(f"Snapshot: {uri}", flush=True)
     return True
 
 

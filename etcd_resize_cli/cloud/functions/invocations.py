@@ -18,7 +18,7 @@ from etcd_resize.model.formats.operation import FunctionOperation, ResponseT
 from etcd_resize.model.health.report import (
     HealthReport,
 )
-from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
+from etcd_resize.model.maintenance.maintenance_operations import CreateSnapshot, ReadHealthReport
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, describe_own_template
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
@@ -123,6 +123,15 @@ def send_request(account: Account, stack: Stack, request: FunctionOperation[Resp
         return request.deserialize_response(response)
     except errors.MalformedRecord as error:
         raise CommandError(str(error)) from error
+
+
+def request_snapshot(account: Account, stack: Stack) -> str:
+    """Take a snapshot of the cluster, and return its URI. Raise CommandError unless the response names one."""
+    response = send_request(account, stack, CreateSnapshot(on_demand=True))
+    if not response.get("Snapshot"):
+        reason = response.get("Nothing") or "the function's response names none"
+        raise CommandError(f"cannot take a snapshot: {reason}")
+    return response["Snapshot"]
 
 
 def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = False) -> HealthReport:

@@ -9,7 +9,6 @@ from uuid import uuid4
 from botocore.exceptions import ClientError
 
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
-from etcd_resize.model.maintenance.maintenance_operations import CreateSnapshot
 from etcd_resize.model.probes.key_values import encode_key
 from etcd_resize.model.recovery.prefix_restore import (
     PROOF_FILE,
@@ -20,7 +19,7 @@ from etcd_resize.model.recovery.prefix_restore import (
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.keys import KEY_FILE
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
-from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.functions.invocations import request_snapshot, send_request
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 
@@ -71,10 +70,7 @@ class RestoreSession:
 
     def take_snapshot(self) -> str:
         """Take a snapshot of the cluster, and return its URI."""
-        response = send_request(self._account, self._stack, CreateSnapshot(on_demand=True))
-        if "Snapshot" not in response:
-            raise CommandError(f"cannot take a snapshot: {response['Nothing']}")
-        return response["Snapshot"]
+        return request_snapshot(self._account, self._stack)
 
     def copy_into_folder(self, snapshot: str) -> None:
         """Copy the snapshot into the folder of the run with the user's permissions, which must allow reading it."""

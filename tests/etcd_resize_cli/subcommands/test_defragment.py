@@ -29,7 +29,7 @@ def test_compaction_needs_its_option_and_a_confirmation(
     options: str, answer: str, actions: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     account = create_account("etcd")
-    events = add_maintenance_function(account, {})
+    events = add_maintenance_function(account, {"Snapshot": "s3://bucket/etcd/snapshots/a.db"})
     monkeypatch.setattr("sys.stdin", io.StringIO(answer))
     assert account.run_command("defragment", *options.split()) == (0 if actions else 1)
     assert [event["action"] for event in events] == actions
@@ -51,18 +51,18 @@ def test_compaction_names_the_snapshot_that_has_the_history() -> None:
     ("options", "answers", "is_compacted"),
     [("", ["etcd", "no"], False), ("", ["etcd", "etcd"], True), ("--yes", [], True)],
 )
-@pytest.mark.parametrize("is_response_lost", [False, True])
+@pytest.mark.parametrize("failure", ["refusal", "lost-response", "empty-response"])
 def test_failed_snapshot_needs_a_second_answer_but_does_not_prevent_the_compaction(
-    options: str, answers: list[str], *, is_compacted: bool, is_response_lost: bool
+    options: str, answers: list[str], failure: str, *, is_compacted: bool
 ) -> None:
     account = create_account("etcd")
     actions = []
 
     def refuse_snapshots(event: dict[str, str]) -> dict[str, str]:
         actions.append(event["action"])
-        if event["action"] != "snapshot":
+        if event["action"] != "snapshot" or failure == "empty-response":
             return {}
-        if is_response_lost:
+        if failure == "lost-response":
             raise build_error("ServiceException", status=500)
         raise Refused("the key is disabled", "enable it")
 
@@ -73,7 +73,7 @@ def test_failed_snapshot_needs_a_second_answer_but_does_not_prevent_the_compacti
         f"etcd-resize defragment --compact {options}", Terminal(lambda _: remaining.pop(0))
     )
 
-    assert "cannot take a snapshot" in terminal.output
+    assert "no snapshot of the history was taken" in terminal.output
     assert "loses for good" in terminal.output
     assert not remaining
     assert actions == (["snapshot", "compact"] if is_compacted else ["snapshot"])
