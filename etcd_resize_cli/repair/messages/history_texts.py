@@ -142,7 +142,10 @@ class HistoryReport:
 
     def _describe_periods(self) -> Iterator[str]:
         newest, oldest = self.result.periods[0], self.result.periods[-1]
-        yield f"This covers the period from {self._format_start(oldest)} to {self._format_end(newest)}."
+        if newest == oldest and newest.is_empty:
+            yield f"This covers no change, because the history up to {self._format_end(newest)} is compacted."
+        else:
+            yield f"This covers the period from {self._format_start(oldest)} to {self._format_end(newest)}."
 
         if not self.result.is_current:
             yield f"The changes after {self._format_end(newest)} are unknown, because no newer snapshot could be taken."
@@ -166,6 +169,9 @@ class HistoryReport:
     def _format_start(self, period: Period) -> str:
         if period.begins_with_cluster and not self.result.ends_at_recovery:
             return "the start of the cluster"
+        if period.is_empty:
+            return self._format_end(period)
+
         time = self._format_time(period.start_time) if period.start_time else "an unknown time"
         return f"{time} (revision {period.first_revision})"
 

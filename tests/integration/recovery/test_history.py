@@ -325,6 +325,18 @@ def test_damaged_snapshot_is_a_gap_and_a_recovery_ends_the_search(cluster: Clust
     assert "stops at a repair" in terminal.stdout
 
 
+def test_compaction_of_the_whole_history_leaves_no_period(cluster: Cluster) -> None:
+    delete_key_and_take_snapshots(cluster, b"/first", 1)
+    revision = cluster.put(KEY, b"last")
+    cluster.client.compact(revision, physical=True)
+
+    recent, complete = run_history(cluster), run_history(cluster, "--hours 24")
+
+    assert "This covers no change" in recent
+    assert list_entries(complete) == [(1, "/first")]
+    assert f"revision {revision + 1}" not in recent + complete
+
+
 def test_revision_that_the_snapshot_lacks_is_refused(cluster: Cluster) -> None:
     cluster.put(KEY, b"old")
     compacted = cluster.put(KEY, b"new")

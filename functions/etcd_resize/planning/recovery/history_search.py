@@ -38,6 +38,11 @@ class Period:
         """Return whether there is no earlier change. The first write to a cluster has revision 2."""
         return self.first_revision <= 2  # noqa: PLR2004
 
+    @property
+    def is_empty(self) -> bool:
+        """Return whether the history was compacted at the last revision, so that no change is left."""
+        return self.first_revision > self.last_revision
+
 
 def trace_lineage(uris: Iterable[str], recovered_at: float) -> SnapshotChain:
     """Follow the stack's snapshots back to the last recovery, which began at ``recovered_at``, or 0 if there was none.
