@@ -11,6 +11,7 @@ from rich.console import Console
 
 from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
+from etcd_resize.gate import DisruptionGate
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize.model.maintenance.jobs import Job
@@ -48,6 +49,7 @@ from etcd_resize_cli.restart.gate import open_gate
 
 ELECTION_TIMEOUT_SECONDS = 30.0
 LOG_DELIVERY_TIMEOUT_SECONDS = 15.0
+MAX_TRANSFER_ATTEMPTS = 4
 TERMINATION_TIMEOUT_SECONDS = 600.0
 
 
@@ -273,7 +275,8 @@ def terminate_instances_and_delete_their_stacks(account: Account, stack: Stack, 
 def _move_leadership_away(account: Account, stack: Stack, planned: Assessment, successor_id: str) -> None:
     """Transfer the leadership from the slow leader of the assessment ``planned``, preferably to this successor.
 
-    The cluster is assessed again, because it may have changed until the gate's lock was acquired.
+    etcd abandons a transfer if the successor does not catch up within one election timeout. Behind a slow leader,
+    that is common, so the transfer is tried several times.
     """
     slow_leader_id = planned.leader.id if planned.leader else ""
     preferred = tuple(voter for voter in planned.voters if voter.id == successor_id)
@@ -281,23 +284,34 @@ def _move_leadership_away(account: Account, stack: Stack, planned: Assessment, s
     # Without a quorum, a recovery may have to follow, which no lock may block.
     with open_gate(account, stack, "repair", print, may_overtake=not planned.report.has_quorum) as gate:
         gate.reserve(Disruption(Effect.LEAD, preferred, planned))
-        assessment = assess_cluster(fetch_health_report(account, stack))
-        if assessment.leader and assessment.leader.id != slow_leader_id:
-            return
+        transfer = partial(_transfer_leadership, account, stack, gate, slow_leader_id, successor_id)
 
-        candidates = [voter for voter in assessment.voters if voter.id == successor_id]
-        if not (
-            successor := choose_successor(assessment, candidates)
-            or choose_successor(assessment, assessment.voters)
-        ):
-            raise CommandError("no other voter can take over the leadership: run etcd-resize status")
+        for _ in range(MAX_TRANSFER_ATTEMPTS - 1):
+            with suppress(Retryable):
+                transfer()
+                return
+        transfer()
 
-        gateway = ClusterConnection(account, stack).connect_to_cluster()
-        voters = {format_hex_id(member.id): member for member in gateway.view().voters}
-        if {slow_leader_id, successor.id} <= voters.keys():
-            gate.admit(Disruption(Effect.LEAD, (successor,), assessment))
-            gateway.move_leader(voters[slow_leader_id], voters[successor.id])
-            poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
+
+def _transfer_leadership(
+    account: Account, stack: Stack, gate: DisruptionGate, slow_leader_id: str, successor_id: str
+) -> None:
+    """Assess the cluster again, and try once to transfer the leadership, unless another member has it already."""
+    assessment = assess_cluster(fetch_health_report(account, stack))
+    if assessment.leader and assessment.leader.id != slow_leader_id:
+        return
+
+    candidates = [voter for voter in assessment.voters if voter.id == successor_id]
+    successor = choose_successor(assessment, candidates) or choose_successor(assessment, assessment.voters)
+    if not successor:
+        raise CommandError("no other voter can take over the leadership: run etcd-resize status")
+
+    gateway = ClusterConnection(account, stack).connect_to_cluster()
+    voters = {format_hex_id(member.id): member for member in gateway.view().voters}
+    if {slow_leader_id, successor.id} <= voters.keys():
+        gate.admit(Disruption(Effect.LEAD, (successor,), assessment))
+        gateway.move_leader(voters[slow_leader_id], voters[successor.id])
+        poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
 
 
 def _describe_removal(assessment: Assessment, member_id: str) -> Disruption:

@@ -43,12 +43,15 @@ READ_VERBS = {"describe", "filter", "get", "head", "invoke", "list"}
 """The first words of the calls with which the command observes a cluster."""
 
 
-def repair_slow_leader(*healths: Health, slow_volumes: str = "1") -> list[tuple[int, ...]]:
+def repair_slow_leader(
+    *healths: Health, slow_volumes: str = "1", abandoned_transfers: int = 0
+) -> list[tuple[int, ...]]:
     """Plan the repair of the slow leader 1, and perform it on members with this health. Return the transfers."""
     members = tuple(
         Member(number, f"etcd-{number}", (), health=health) for number, health in enumerate(healths, 1)
     )
     gateway = Mock(view=lambda: ClusterView(1, members, has_quorum=True))
+    gateway.move_leader.side_effect = [*[Retryable("no answer in time")] * abandoned_transfers, None]
     report = build_report(SLOW_READ, SLOW_READ, SLOW_READ, slow_volumes=slow_volumes)
     with open_operations(create_stack(1)) as operations, pytest.MonkeyPatch.context() as patch:
         (repair,) = cluster_repair.plan_cluster_repairs(
@@ -65,6 +68,12 @@ def repair_slow_leader(*healths: Health, slow_volumes: str = "1") -> list[tuple[
 @pytest.mark.parametrize(("slow_volumes", "successor"), [("12", 3), ("13", 2)])
 def test_leadership_moves_to_a_voter_without_a_slow_volume(slow_volumes: str, successor: int) -> None:
     assert repair_slow_leader(*[FOLLOWS_FIRST] * 3, slow_volumes=slow_volumes) == [(1, successor)]
+
+
+def test_transfer_that_etcd_abandons_is_repeated_a_few_times() -> None:
+    assert repair_slow_leader(*[FOLLOWS_FIRST] * 3, slow_volumes="12", abandoned_transfers=3) == [(1, 3)] * 4
+    with pytest.raises(CommandError, match="no answer in time"):
+        repair_slow_leader(*[FOLLOWS_FIRST] * 3, abandoned_transfers=4)
 
 
 def test_leadership_stays_if_another_member_was_elected_during_the_confirmation() -> None:
