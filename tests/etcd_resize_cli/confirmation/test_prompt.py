@@ -26,6 +26,7 @@ STOP_SECOND = Consequence("stop", "i-2", "etcd-2 (i-2)")
 NO_QUORUM = "the cluster has no quorum"
 SHOWN = Terms([STOP_FIRST, STOP_SECOND], [NO_QUORUM])
 COMPACT = "etcd-resize defragment --compact"
+UPKEEP_RESPONSE = {"Snapshot": "s3://bucket/etcd/snapshots/a.db"}
 OUTAGE = build_error("ServiceUnavailable", status=503)
 
 
@@ -117,7 +118,7 @@ def test_update_that_begins_during_the_second_observation_is_noticed(cluster: Sw
 def test_check_that_keeps_failing_changes_nothing(
     cluster: SweptCluster, operation: str, error: Exception
 ) -> None:
-    requests = add_maintenance_function(cluster.account, {})
+    requests = add_maintenance_function(cluster.account, UPKEEP_RESPONSE)
 
     refusal = read_late_refusal(
         cluster.account, COMPACT, lambda: cluster.account.responses.update({operation: error})
@@ -129,7 +130,7 @@ def test_check_that_keeps_failing_changes_nothing(
 
 @pytest.mark.parametrize("operation", ["describe_stacks", "get_object"])
 def test_one_failed_call_outdates_nothing(cluster: SweptCluster, operation: str) -> None:
-    requests = add_maintenance_function(cluster.account, {})
+    requests = add_maintenance_function(cluster.account, UPKEEP_RESPONSE)
 
     cluster.account.run(COMPACT, create_late_terminal(lambda: cluster.account.fail_once(operation, OUTAGE)))
 
@@ -137,7 +138,7 @@ def test_one_failed_call_outdates_nothing(cluster: SweptCluster, operation: str)
 
 
 def test_user_without_access_to_the_bucket_can_confirm(cluster: SweptCluster) -> None:
-    requests = add_maintenance_function(cluster.account, {})
+    requests = add_maintenance_function(cluster.account, UPKEEP_RESPONSE)
     cluster.account.responses["get_object"] = ACCESS_DENIED
 
     terminal = cluster.account.run(COMPACT)
@@ -147,7 +148,7 @@ def test_user_without_access_to_the_bucket_can_confirm(cluster: SweptCluster) ->
 
 
 def test_history_of_a_restored_cluster_is_not_discarded(cluster: SweptCluster) -> None:
-    requests = add_maintenance_function(cluster.account, {})
+    requests = add_maintenance_function(cluster.account, UPKEEP_RESPONSE)
     restore = f"etcd-resize restore {cluster.world.bucket.snapshots[0]}"
 
     refusal = read_late_refusal(
