@@ -344,6 +344,7 @@ def test_slow_leader_steps_down_for_a_sound_member_before_a_corrupt_one_is_remov
     assert re.search(rf"^{sound} +leader", night.run_status(), re.MULTILINE)
     # The volume is fast again after a restart, because strace exits with etcd.
     night.desk.run_commands([f"etcd-resize restart {view.leader.name} || true"], answers="night\n")
+    time.sleep(6)  # etcd removes no member until the others have been connected for five seconds.
     assert night.follow_advice() == ["etcd-resize repair", f"etcd-resize replace {corrupt}"]
     night.world.wait_for_healthy_voters(3)
 
