@@ -276,7 +276,7 @@ def _move_leadership_away(account: Account, stack: Stack, planned: Assessment, s
     """Transfer the leadership from the slow leader of the assessment ``planned``, preferably to this successor.
 
     etcd abandons a transfer if the successor does not catch up within one election timeout. Behind a slow leader,
-    that is common, so the transfer is tried several times.
+    that can happen, so the transfer is tried several times.
     """
     slow_leader_id = planned.leader.id if planned.leader else ""
     preferred = tuple(voter for voter in planned.voters if voter.id == successor_id)

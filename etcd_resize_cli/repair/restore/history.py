@@ -10,7 +10,7 @@ from etcd_resize.model.recovery.key_history import SnapshotHistory
 from etcd_resize.model.recovery.snapshot_names import extract_time
 from etcd_resize.planning.recovery.history_search import choose_older_snapshot, list_periods, trace_lineage
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
-from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.functions.invocations import request_snapshot, send_request
 from etcd_resize_cli.cloud.s3.snapshots import list_snapshots
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
@@ -72,7 +72,7 @@ class HistorySearch:
         """Return the URI of a new snapshot, or warn and return an empty string."""
         try:
             with self._console.status("taking a snapshot"):
-                return self._session.take_snapshot()
+                return request_snapshot(self._account, self._stack)
         except denials.CALL_ERRORS as error:
             denials.dismiss(error)
             self._console.print(f"Warning: no new snapshot was taken: {error}")

@@ -23,7 +23,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     find_project_stack,
     require_operable,
 )
-from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.functions.invocations import request_snapshot, send_request
 from etcd_resize_cli.cloud.s3.snapshots import list_snapshots
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.confirmation.prompt import Prompt
@@ -244,7 +244,7 @@ class PrefixRestoreRun:
     def _take_snapshot(self) -> str:
         self._console.print("Taking a new snapshot, because the stack has none since that time")
         with self._console.status("taking a snapshot"):
-            snapshot = self._session.take_snapshot()
+            snapshot = request_snapshot(self._account, self._stack)
 
         self._has_taken_snapshot = True
         return snapshot

@@ -19,7 +19,7 @@ from etcd_resize.model.recovery.prefix_restore import (
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.access.keys import KEY_FILE
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
-from etcd_resize_cli.cloud.functions.invocations import request_snapshot, send_request
+from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 
@@ -67,10 +67,6 @@ class RestoreSession:
         # Release 0.18 would complain about an empty prefix before it rejects the unknown action.
         request = replace(self.request, action="begin-history", prefix=encode_key(b"/"))
         return send_request(self._account, self._stack, request)["RecoveredAt"]
-
-    def take_snapshot(self) -> str:
-        """Take a snapshot of the cluster, and return its URI."""
-        return request_snapshot(self._account, self._stack)
 
     def copy_into_folder(self, snapshot: str) -> None:
         """Copy the snapshot into the folder of the run with the user's permissions, which must allow reading it."""
