@@ -23,12 +23,12 @@ def render_pages() -> dict[Path, str]:
         paused: _replace_blocks(
             paused,
             patroni_steps.describe_steps_before_pause(),
-            patroni_steps.describe_steps_after_pause(EXAMPLE_PREFIXES),
+            patroni_steps.describe_steps_after_pause(EXAMPLE_PREFIXES, is_new_stack=True),
         ),
         unpaused: _replace_blocks(
             unpaused,
             patroni_steps.describe_start_of_safe_order(),
-            patroni_steps.describe_end_of_safe_order(EXAMPLE_PREFIXES),
+            patroni_steps.describe_end_of_safe_order(EXAMPLE_PREFIXES, is_new_stack=True),
         ),
     }
 

@@ -6,6 +6,9 @@ operator in the tests executes them sentence by sentence. This module does no I/
 The steps rest on three facts. While Patroni is paused, any running primary takes the free lock, and the other nodes
 discard their newer rows to follow it. Afterwards, the leader race ignores timelines by default. And a clean stop
 writes a checkpoint, so only the output from before the stop tells which primary was active last.
+
+The nodes reach a new stack one at a time, and their old etcd may still work. If the primary moved first, a replica
+would take over there. All nodes therefore stop before they get the new settings.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from etcd_resize.model.formats.text import format_command, format_name, protect_
 PATRONI_PAGE = "docs/incidents/patroni-recovery.md"
 SAFE_ORDER_PAGE = "docs/incidents/safe-order.md"
 EVIDENCE_PAGE = "docs/incidents/patroni-recovery.md#missing-or-conflicting-evidence"
+SETTINGS_PAGE = "docs/guides/patroni.md#configure-patroni"
 _CLUSTER_PLACEHOLDER = "<cluster>"
 _ESCAPE_PATTERN = re.compile(r"\\[nrtuUx]")
 """The start of an escape. The functions send prefixes only in their escaped form, which cannot be reversed."""
@@ -50,10 +54,16 @@ _CHOOSE_STEPS = """\
        - the highest timeline has two primaries, or
        - another node's first output has a later "Time of latest checkpoint" than the chosen node has now."""
 
-_RESUME_STEPS = """\
-  6. If the chosen node accepts writes, wait up to a minute until this command lists it as Leader:
+_CONNECT_ACTIONS = """\
+If the stack is new, first stop all nodes. If one of them accepts writes, stop it last.
+     Then give every node and patronictl the new stack's endpoints and, with TLS, new certificates."""
+
+_LEADER_ACTIONS = """\
+If the chosen node accepts writes, wait up to a minute until this command lists it as Leader:
        patronictl list <cluster>
-     Unless it accepts writes and is the Leader, stop all nodes, and start Patroni on the chosen node only.
+     Unless it accepts writes and is the Leader, stop all nodes, and start Patroni on the chosen node only."""
+
+_RESUME_STEPS = """\
   7. Resume this cluster only. Repeat the command until it succeeds:
        patronictl resume <cluster>
      If the chosen node stays a running Replica, promote it:
@@ -78,17 +88,26 @@ _HALT_NOTICE = f"""\
   etcd-resize help {EVIDENCE_PAGE}"""
 
 
-def describe_steps_before_pause() -> Iterator[str]:
-    """Yield the lines with the steps that precede the confirmation, for the clusters that will be paused."""
-    yield "Before you confirm, do steps 1 to 3 for each of these clusters."
+def describe_steps_before_pause(*, is_new_stack: bool = False) -> Iterator[str]:
+    """Yield the lines with the steps that precede the recovery, for the clusters that will be paused."""
+    if is_new_stack:
+        yield "The pause reaches no node before it connects, so do steps 1 to 3 before the stack is created."
+        yield "If its creation has already begun, do them at once."
+    else:
+        yield "Before you confirm, do steps 1 to 3 for each of these clusters."
     yield from _split_lines(_DEFINITIONS, _FENCE_STEPS)
 
 
-def describe_steps_after_pause(prefixes: Sequence[str]) -> Iterator[str]:
+def describe_steps_after_pause(prefixes: Sequence[str], *, is_new_stack: bool = False) -> Iterator[str]:
     """Yield the lines with the steps that give each paused cluster its last primary back."""
+    actions = (_CONNECT_ACTIONS, _LEADER_ACTIONS) if is_new_stack else (_LEADER_ACTIONS,)
+    leader_step = "  6. " + "\n     ".join(actions)
+
     yield "If you have skipped steps 1 to 3, do them now."
     yield "Do steps 4 to 8 for one cluster at a time. Give patronictl the configuration file of that cluster."
-    yield from _insert_clusters(prefixes, _DEFINITIONS, _CHOOSE_STEPS, _RESUME_STEPS, _HALT_NOTICE)
+    yield from _insert_clusters(
+        prefixes, _DEFINITIONS, _CHOOSE_STEPS, leader_step, _RESUME_STEPS, _HALT_NOTICE
+    )
 
 
 def describe_start_of_safe_order() -> Iterator[str]:
@@ -98,10 +117,12 @@ def describe_start_of_safe_order() -> Iterator[str]:
     yield "Even then, do not go on with etcd before you have stopped that cluster's nodes as in step 6."
 
 
-def describe_end_of_safe_order(prefixes: Sequence[str]) -> Iterator[str]:
+def describe_end_of_safe_order(prefixes: Sequence[str], *, is_new_stack: bool = False) -> Iterator[str]:
     """Yield the lines with the steps that start the clusters that were not paused."""
     yield "Do steps 7 to 9 for one cluster at a time. Give patronictl the configuration file of that cluster."
     yield "If you have not finished steps 1 to 6 for that cluster, do them first."
+    if is_new_stack:
+        yield "If the stack is new, give every node and patronictl its endpoints and new certificates before step 7."
     yield from _insert_clusters(prefixes, _START_STEPS)
 
 

@@ -32,7 +32,7 @@ def download_snapshot_and_print_lease_preview(
     echo("Reading the snapshot, for its leases.")
 
     # A new stack replaces no data, so the snapshot is all that has to be searched.
-    patroni = PatroniHandling(live_clusters=())
+    patroni = PatroniHandling(pause=True, live_clusters=())
 
     summary = None
     try:
@@ -48,6 +48,6 @@ def download_snapshot_and_print_lease_preview(
         )
 
     lease_lines = confirmation.describe_leases(summary, leases) if summary else ()
-    for line in (*lease_lines, *client_advice.describe_client_steps(summary)):
+    for line in (*lease_lines, *client_advice.describe_client_steps(summary, is_new_stack=True)):
         echo(line)
     return summary

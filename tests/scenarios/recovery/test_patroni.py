@@ -1,4 +1,4 @@
-"""Test that a restore and a repair protect Patroni by the same rules, and take unknown data for data with Patroni."""
+"""Test that a restore, a repair and a new stack protect Patroni by the same rules, also if their data is unknown."""
 
 from __future__ import annotations
 
@@ -56,6 +56,24 @@ def test_patroni_cluster_is_paused_without_a_wait_wherever_it_is_found(place: st
     summary, has_waited = recover(world, **({"least": 100} if place == "repair" else {"snapshot": snapshot}))
     assert (summary.paused_prefixes, summary.is_patroni_list_complete, has_waited) == (ORDERS, True, False)
     assert starts_from_edited_copy(world)
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_paused"),
+    [({}, True), ({"RestoreLeases": "revoke"}, True), ({"RestoreLeases": "keep"}, False)],
+)
+def test_new_stack_pauses_patroni_unless_it_keeps_all_leases(
+    settings: dict[str, str], *, is_paused: bool
+) -> None:
+    old = create_damaged_stack(1)
+    snapshot = take_fake_snapshot(old, 50)
+    # The snapshot has no leases, so only the pause can cause an edit.
+    bucket = type(old.bucket)(restorations=old.bucket.restorations, surveys={snapshot: WITH_PATRONI})
+    world = FakeStack(settings={"RestoreFrom": snapshot, **settings}, bucket=bucket)
+
+    world.create_cluster(1)
+
+    assert starts_from_edited_copy(world) == is_paused
 
 
 @pytest.mark.parametrize("request_fields", [{"leases": "keep"}, {"pause_patroni": False}])

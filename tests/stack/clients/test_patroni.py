@@ -300,3 +300,37 @@ def test_restore_in_the_safe_order_loses_no_row(stack: PatroniStack, version: st
     question, result = stack.restore(snapshot, pairs, "--leases=keep")
     assert "will not be paused" in question
     run_for_each(restart_in_safe_order, pairs)
+
+
+@pytest.mark.long
+def test_new_stack_is_paused_whichever_tool_creates_it(
+    stack: PatroniStack, new_world: Callable[[Playground, str], World]
+) -> None:
+    def run(command: str) -> str:
+        return " ".join(stack.desk.run_commands([command]).split())
+
+    def read_config(name: str) -> str:
+        return run(f"etcd-resize etcdctl --stack {name} get --print-value-only /service/orders/config")
+
+    stack.create(1)
+    run("etcd-resize etcdctl put /service/orders/initialize 7000000000000000001")
+    run("etcd-resize etcdctl put /service/orders/config {}")
+    snapshot = stack.take_snapshot()
+
+    by_sam = new_world(stack.world.playground, "etcd-staging")
+    by_sam.resize(1, RestoreFrom=snapshot)
+    by_command = new_world(stack.world.playground, "etcd-restored")
+    printed = run(f"etcd-resize restore {snapshot} --stack {by_command.stack} ClusterSize=1 …")
+
+    assert "give every node and patronictl the new stack's endpoints" in printed
+    assert "pause" not in read_config(stack.world.stack)
+    for copy in (by_sam, by_command):
+        assert '{"pause":true}' in read_config(copy.stack)
+        assert "patroni-recovery.md#resume-a-paused-cluster" in run(
+            f"etcd-resize status --stack {copy.stack}"
+        )
+
+    (end_warning,) = read_command_blocks("docs/incidents/patroni-recovery.md")["A copy of the data"]
+    stack.desk.run_verbatim(end_warning)
+    assert "still paused" not in run(f"etcd-resize status --stack {by_command.stack}")
+    assert '{"pause":true}' in read_config(by_command.stack)

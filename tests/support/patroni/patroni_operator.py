@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from time import monotonic, strptime
 from typing import TypeVar
 
@@ -77,6 +78,8 @@ def read_steps(printed: str, prefix: str) -> dict[str, str]:
 class Operator:
     """The operator of one Patroni cluster. Of equal nodes, it chooses the first."""
 
+    new_etcd_section: str
+    """The section of patroni.yml for a new stack. A test sets it if the steps are those of a new stack."""
     _chosen: Node
     _write_check: tuple[str, str]
     _timeline_fields: tuple[str, ...]
@@ -116,6 +119,10 @@ class Operator:
         """Stop a node as the steps define it."""
         while not self._try_stop_node(node):
             pass
+
+    def configure_for_new_stack(self, node: Node) -> None:
+        """Write the settings for the new stack, which Patroni reads when it starts."""
+        node.write_configuration(replace(node.settings, etcd=self.new_etcd_section))
 
     # --- The sentences ---
 
@@ -207,6 +214,13 @@ class Operator:
             raise InsufficientEvidence(f"another node has a later checkpoint than {self._chosen.name}")
 
     @_executes(
+        "Then give every node and patronictl the new stack's endpoints and, with TLS, new certificates."
+    )
+    def _configure_all_nodes(self) -> None:
+        for node in self.nodes:
+            self.configure_for_new_stack(node)
+
+    @_executes(
         "If the chosen node accepts writes, wait up to a minute until this command lists it as Leader: `{}`"
     )
     def _wait_for_working_primary(self, command: str) -> None:
@@ -260,6 +274,7 @@ class Operator:
                 node.stop_or_kill()
                 node.launch()
 
+    @_executes("If the stack is new, first stop all nodes. If one of them accepts writes, stop it last.")
     @_executes("Stop all nodes. If one of them accepts writes, stop it last.")
     def stop_all_nodes(self) -> None:
         """Stop each node that can be reached."""

@@ -33,14 +33,19 @@ class Site:
     cleanup: ExitStack
 
     def create_node(self, kind: type[N], name: str, scope: str, version: str, **dynamic: object) -> N:
-        section = {"hosts": [self.etcd.identity.client_url.removeprefix("http://")], "use_proxies": True}
-        if user := self.etcd.user:
-            section |= {"username": user.name, "password": user.password}
-        settings = Settings(scope, yaml.safe_dump({"etcd3": section}), version, dynamic)
+        settings = Settings(scope, format_etcd_section(self.etcd), version, dynamic)
         folder = self.folder / scope.replace("$", "") / name  # initdb passes its folder to a shell.
         node = kind(settings, folder, next(self.addresses))
         self.cleanup.callback(node.tear_down)
         return node
+
+
+def format_etcd_section(etcd: RestorableEtcd) -> str:
+    """Return the section of patroni.yml with which a node reaches this etcd."""
+    section = {"hosts": [etcd.identity.client_url.removeprefix("http://")], "use_proxies": True}
+    if user := etcd.user:
+        section |= {"username": user.name, "password": user.password}
+    return yaml.safe_dump({"etcd3": section})
 
 
 def format_steps_before(summary: LeaseSummary) -> str:

@@ -28,8 +28,8 @@ def _build_reader(snapshot: bytes) -> Callable[[int, int], bytes]:
     return lambda offset, length: snapshot[offset : offset + length]
 
 
-def _plan_edit(snapshot: bytes, live: tuple[PatroniCluster, ...]) -> SnapshotEdit:
-    handling = PatroniHandling(pause=True, live_clusters=live)
+def _plan_edit(snapshot: bytes, live: tuple[PatroniCluster, ...], *, pause: bool = True) -> SnapshotEdit:
+    handling = PatroniHandling(pause=pause, live_clusters=live)
     return read_and_plan_snapshot_edit(
         _build_reader(snapshot), len(snapshot), LEASES_AUTO, handling, summarize=True
     )
@@ -89,9 +89,11 @@ class RestorableEtcd:
         snapshot: bytes,
         live: tuple[PatroniCluster, ...] = (),
         before_start: Callable[[], None] = lambda: None,
+        *,
+        pause: bool = True,
     ) -> LeaseSummary:
         """Edit a snapshot as a recovery does, and start the stopped etcd from the result as a new cluster."""
-        edit = _plan_edit(snapshot, live)
+        edit = _plan_edit(snapshot, live, pause=pause)
         edited = self._folder / "edited.db"
         edited.write_bytes(
             b"".join(

@@ -22,7 +22,7 @@ class PatroniHandling:
     """What a recovery knows about the running Patroni clusters, and whether it may pause them."""
 
     pause: bool = False
-    """Whether to pause the Patroni clusters. Only a caller that tells the user to resume them may ask for this."""
+    """Whether to pause the Patroni clusters. The user must then be told to resume them, as ``status`` does."""
     live_clusters: tuple[PatroniCluster, ...] | None = None
     """The Patroni clusters in the data that the recovery replaces, or None if that data could not be read. This is
     empty if the recovery starts from the live data itself, or if a new stack replaces no data."""

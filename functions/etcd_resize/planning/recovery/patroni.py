@@ -107,7 +107,10 @@ def has_pause_flag(config: str | bytes) -> bool:
 
 
 def find_pause_warnings(prefixes: Sequence[str] | None) -> Iterator[Problem]:
-    """Yield a warning if any Patroni clusters are known to be still paused by a recovery."""
+    """Yield a warning if any Patroni clusters are known to be still paused by a recovery.
+
+    The stack may be a copy whose keys describe the nodes of production, so the remedy begins with its condition.
+    """
     if not prefixes:
         return
     names = ", ".join(map(format_name, prefixes[:MAX_NAMES_IN_WARNING]))
@@ -115,10 +118,12 @@ def find_pause_warnings(prefixes: Sequence[str] | None) -> Iterator[Problem]:
         names += f" and {len(unnamed):,} more"
     yield Problem(
         "patroni-paused",
-        f"the Patroni clusters {names} are still paused after a restore or repair, so they have no failover, and may"
-        " be read-only",
-        "follow docs/incidents/patroni-recovery.md#resume-a-paused-cluster,"
-        " because resuming without those steps can lose rows",
+        f"the Patroni clusters {names} are still paused after a restore or repair, so nodes that use this stack have"
+        " no failover, and may be read-only",
+        "only if such a cluster uses this stack, or will use it, follow"
+        " docs/incidents/patroni-recovery.md#resume-a-paused-cluster, because resuming without those steps can lose"
+        " rows. In a new stack, they include new certificates. If this stack is a copy, such as for staging, leave the"
+        " original's nodes alone",
     )
 
 

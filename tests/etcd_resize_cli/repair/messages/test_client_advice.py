@@ -11,7 +11,9 @@ import pytest
 
 from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.recovery.preview import LeaseSummary
+from etcd_resize.planning.recovery.patroni import find_pause_warnings
 from etcd_resize_cli.repair.messages.client_advice import (
+    NEW_STACK_CONDITION,
     describe_client_steps,
     describe_remaining_client_steps,
 )
@@ -30,6 +32,35 @@ before_and_after = pytest.mark.parametrize(
 @before_and_after
 def test_nothing_is_said_without_patroni_and_users(describe: Describe) -> None:
     assert not list(describe(NOTHING))
+    assert not list(describe(NOTHING, is_new_stack=True))
+
+
+@before_and_after
+@pytest.mark.parametrize(
+    "summary", [PAUSED, replace(PAUSED, paused_prefixes=()), None], ids=["paused", "unpaused", "unread"]
+)
+def test_new_stack_names_the_condition_before_any_step(
+    describe: Describe, summary: LeaseSummary | None
+) -> None:
+    lines = [line for line in describe(summary, is_new_stack=True) if "logs in with a password" not in line]
+
+    assert lines[0] == NEW_STACK_CONDITION
+    assert NEW_STACK_CONDITION not in describe(summary)
+
+
+def test_status_sends_nobody_from_a_copy_to_the_nodes_of_production() -> None:
+    (warning,) = find_pause_warnings(PREFIXES)
+
+    assert warning.remedy.startswith("only if such a cluster uses this stack, or will use it, follow")
+
+
+@pytest.mark.parametrize("is_new_stack", [False, True])
+def test_only_a_new_stack_asks_for_new_certificates(*, is_new_stack: bool) -> None:
+    summary = replace(PAUSED, auth_enabled=True)
+    printed = "\n".join(describe_remaining_client_steps(summary, is_new_stack=is_new_stack))
+
+    assert ("new certificates" in read_steps(printed, PREFIXES[0])["6"]) == is_new_stack
+    assert ("need no restart" in printed) != is_new_stack
 
 
 def list_commands(printed: str, prefix: str) -> list[list[str]]:
@@ -64,10 +95,13 @@ def test_each_command_names_exactly_one_cluster(
 
 
 @pytest.mark.parametrize(("prefix", "numbers"), [(PREFIXES[0], "12345678"), (PREFIXES[1], "123456789")])
-def test_each_step_is_printed_once_and_the_tested_operator_understands_it(prefix: str, numbers: str) -> None:
+@pytest.mark.parametrize("is_new_stack", [False, True])
+def test_each_step_is_printed_once_and_the_tested_operator_understands_it(
+    prefix: str, numbers: str, *, is_new_stack: bool
+) -> None:
     summary = replace(PAUSED, paused_prefixes=PREFIXES[:1])
     before, after = (
-        read_steps("\n".join(describe(summary)), prefix)
+        read_steps("\n".join(describe(summary, is_new_stack=is_new_stack)), prefix)
         for describe in (describe_client_steps, describe_remaining_client_steps)
     )
     assert "".join([*before, *after]) == numbers

@@ -25,9 +25,18 @@ def test_snapshot_that_was_read_completely_gets_no_warning() -> None:
     assert "Patroni" not in preview(build_snapshot(keys={b"/app/key": b"value"}))
 
 
-def test_patroni_cluster_in_the_snapshot_is_named() -> None:
+@pytest.mark.parametrize(
+    ("leases", "outcome"), [("auto", "will be"), ("revoke", "will be"), ("keep", "will not be")]
+)
+def test_patroni_cluster_in_the_snapshot_is_named(leases: str, outcome: str) -> None:
+    output = preview(build_snapshot(keys=PATRONI_KEYS), leases)
+    assert (f"/service/orders/ {outcome} paused" in output, WARNING in output) == (True, False)
+
+
+def test_first_steps_precede_the_creation_because_there_is_no_confirmation() -> None:
     output = preview(build_snapshot(keys=PATRONI_KEYS))
-    assert ("/service/orders/ will not be paused" in output, WARNING in output) == (True, False)
+    assert "do steps 1 to 3 before the stack is created" in output
+    assert "confirm" not in output
 
 
 def test_warning_stays_for_an_unreadable_snapshot() -> None:
