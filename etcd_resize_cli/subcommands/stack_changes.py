@@ -8,9 +8,12 @@ from collections.abc import Mapping, Sequence
 
 from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.health.report import HealthReport
-from etcd_resize.planning.health.assessment import assess_cluster, join_names
+from etcd_resize.model.instance_status import READY, InstanceStatus
+from etcd_resize.model.records import State
+from etcd_resize.planning.health.assessment import Assessment, assess_cluster
 from etcd_resize.planning.health.comparison import check_diverged_data_is_saved
-from etcd_resize.planning.recovery.standing import list_fallback_instances
+from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.standing import list_fallback_instances, list_returned_members_within_reach
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
@@ -138,21 +141,34 @@ def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
 
 
 def _check_no_member_has_returned(account: Account, stack: Stack, report: HealthReport) -> None:
-    """Raise UpdateError if an abandoned member is within reach again, and ``repair`` can still take it back."""
-    state = replacement.try_read_state(account, stack) if report.unstopped else None
-    instance_ids = set(report.unstopped).intersection(list_fallback_instances(state) if state else ())
-    if not instance_ids:
+    """Raise UpdateError if a member that a recovery has left behind has returned, and ``repair`` can take it back."""
+    state = replacement.try_read_state(account, stack) if report.unstopped or report.abandoned else None
+    if not (state and list_fallback_instances(state)):
         return
 
-    returned = [
-        member
-        for member in assess_cluster(report, list_instances(account, stack)).members
-        if member.instance
-        and member.instance.id in instance_ids
-        and (member.instance.is_stopped or member.figures.has_agent_answered)
-    ]
+    assessment = assess_cluster(report, list_instances(account, stack))
+    survivors = _describe_fallback_members(state, assessment)
+    returned = list_returned_members_within_reach(state, survivors)
     if returned:
+        names = ", ".join(sorted(managed.name for managed in returned))
         raise UpdateError(
-            f"nothing was changed, because {join_names(returned)} may have returned with the newest data, and no new"
+            f"nothing was changed, because {names} may have returned with the newest data, and no new"
             f" cluster has started. To continue from that data, or to give it up, run {REPAIR_COMMAND}"
         )
+
+
+def _describe_fallback_members(state: State, assessment: Assessment) -> SurvivingMembers:
+    """Return what the health report and EC2 show about the members that ``repair`` could take back."""
+    fallback_ids = list_fallback_instances(state)
+    instances = [member.instance for member in assessment.members if member.instance]
+    ec2_states = {instance.id: instance.state for instance in instances if instance.id in fallback_ids}
+    launch_times = {instance.id: instance.launched_at for instance in instances}
+
+    members = tuple(managed for managed in state.members if managed.instance in ec2_states)
+    answering = {member.address for member in assessment.members if member.figures.has_agent_answered}
+    statuses = {
+        managed.identity: InstanceStatus(READY)
+        for managed in members
+        if managed.identity.address in answering
+    }
+    return SurvivingMembers(members, statuses, ec2_states, launch_times)

@@ -9,7 +9,7 @@ from etcd_resize.engine.survivors import SurvivorReader
 from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.data_verdict import GONE
 from etcd_resize.model.records import ManagedMember
-from etcd_resize.planning.recovery.plans import SurvivingMembers
+from etcd_resize.planning.recovery.plans import TERMINATED_INSTANCE_STATES, SurvivingMembers
 from etcd_resize.planning.recovery.standing import get_replacing_recovery, list_returned_members_within_reach
 
 
@@ -41,6 +41,6 @@ def _observe_members(stack: ManagedStack, members: tuple[ManagedMember, ...]) ->
     launch_times = {
         instance: stack.services.instances.read_launch_time(instance)
         for instance, ec2_state in survivors.ec2_states.items()
-        if ec2_state == "stopped"
+        if ec2_state not in TERMINATED_INSTANCE_STATES
     }
     return replace(survivors, launch_times=launch_times)

@@ -48,7 +48,7 @@ def _select_members(
 ) -> list[ManagedMember]:
     """Return the members to take back. If one has returned, all come back, so that no earlier consent stays in force.
 
-    While all of them are silent, their zone may still be down, so the way through a stack update stays open.
+    While all of them are still as the user has abandoned them, the way through a stack update stays open.
     """
     if state.checkpoint and not is_before_point_of_no_return(state):
         return []

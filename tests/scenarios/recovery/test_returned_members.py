@@ -8,10 +8,13 @@ from functools import partial
 
 import pytest
 
+from etcd_resize.engine.returned_members import check_no_member_has_returned
 from etcd_resize.engine.stack import ManagedStack
+from etcd_resize.errors import Refused
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.data_verdict import SAVED, DataVerdict, Waiver
+from etcd_resize.model.instance_status import FAILED, UNKNOWN, UNREACHABLE
 from etcd_resize.model.records import REPLACING, STOPPED, State
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.recovery import stakes
@@ -19,6 +22,7 @@ from etcd_resize.recovery import procedure, sources
 from etcd_resize_cli.repair.operations import StackOperations
 from playground.client.account import DeploymentResult
 from tests.support.account.advice import find_offer
+from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.builders import events
 from tests.support.fakes.recovery.mishaps import Mishap
@@ -470,3 +474,136 @@ def test_update_keeps_a_returned_member_whose_agent_misses_a_request(size: int) 
 
 def test_update_replaces_given_up_members_that_have_stayed_stopped() -> None:
     assert replace_all_by_update(give_up_all_members_without_replacing_them()).ok
+
+
+# --- Members that have served again, and cannot take part in a recovery now ---
+
+ANSWERS: dict[str, dict[str, object]] = {
+    "full-disk": {"root_disk_free_bytes": 0},
+    "no-inodes": {"disk_free_inodes": 0},
+    "read-only": {"disk_read_only": True},
+    "incomplete": {"state": UNKNOWN},
+    "failed": {"state": FAILED},
+    "silent": {"state": UNREACHABLE},
+}
+
+
+def change_answers(world: SweptStack, **fields: object) -> None:
+    """Let every agent report these fields, in addition to those of an earlier call."""
+    for host in world.hosts.values():
+        build_status = host.add_faults_to_status
+        host.add_faults_to_status = lambda status, build=build_status: replace(build(status), **fields)
+
+
+def serve_again_and_crash(world: SweptStack, answer: str) -> SweptStack:
+    """Let all members take one more write, and then crash with this answer of their agents."""
+    world.clock.sleep(600)
+    situations.break_hosts(
+        world, 1, 2, 3, is_disk_full=False, is_in_failed_zone=False, is_firewalled=False, has_crashed=False
+    )
+    for instance, host in world.hosts.items():
+        if not host.is_powered:
+            world.set_power(instance, is_powered=True)
+    assert world.write()
+
+    change_answers(world, **ANSWERS[answer])
+    return situations.break_hosts(world, 1, 2, 3, has_crashed=True)
+
+
+def check_update_is_refused(world: SweptStack) -> None:
+    instances = set(world.hosts)
+
+    deployment = replace_all_by_update(world)
+
+    assert deployment.status == "UPDATE_ROLLBACK_COMPLETE"
+    assert "may have returned" in deployment.reason
+    assert set(world.hosts) == instances
+
+
+@pytest.mark.parametrize("answer", ANSWERS)
+def test_given_up_members_that_have_served_again_are_kept_whatever_their_agents_answer(answer: str) -> None:
+    world = serve_again_and_crash(give_up_all_members_without_replacing_them(), answer)
+    writes = world.collect_kept_writes()
+
+    refusal = run(world, "etcd-resize replace --all --yes")
+    assert "nothing was changed, because etcd-1, etcd-2, etcd-3 may have returned" in refusal.error
+
+    check_update_is_refused(world)
+    assert writes <= world.collect_kept_writes()
+
+
+@pytest.mark.parametrize("answer", ["full-disk", "incomplete"])
+def test_update_keeps_abandoned_members_whose_agents_answer_again(answer: str) -> None:
+    check_update_is_refused(serve_again_and_crash(situations.abandon_whole_cluster(3), answer))
+
+
+def test_update_keeps_silent_abandoned_members_that_were_started_again() -> None:
+    world = situations.return_abandoned_cluster(3)
+
+    check_update_is_refused(serve_again_and_crash(world, "silent"))
+
+
+def refill_disks_of_given_up_members() -> SweptStack:
+    world = serve_again_and_crash(give_up_all_members_without_replacing_them(), "full-disk")
+    return situations.break_hosts(world, 1, 2, 3, is_disk_full=True)
+
+
+def test_printed_advice_gives_up_returned_members_with_full_disks() -> None:
+    world = refill_disks_of_given_up_members()
+    writes = world.collect_kept_writes()
+    instances = set(world.hosts)
+
+    advice = replace_all_by_update(world).reason.rpartition("run ")[2]
+    offer = find_offer(run(world, advice))
+
+    assert offer == "etcd-resize repair --give-up etcd-1,etcd-2,etcd-3"
+    assert run(world, "etcd-resize replace --all --yes").exit_status
+    assert not replace_all_by_update(world).ok
+    assert writes <= world.collect_kept_writes()
+
+    run(world, offer).check_exit_status()
+
+    assert not instances & set(world.hosts)
+    assert world.write()
+
+
+def test_returned_members_with_full_disks_can_be_given_up_at_once() -> None:
+    world = refill_disks_of_given_up_members()
+
+    run(world, "etcd-resize repair --give-up etcd-1,etcd-2,etcd-3").check_exit_status()
+
+    assert world.write()
+
+
+def abandon_members_with_read_only_disks() -> SweptStack:
+    """Leave a repair that waits for new instances, because EC2 cannot stop members whose agents still answer."""
+    world = situations.create_healthy_stack()
+    situations.break_hosts(world, 1, 2, 3, is_in_failed_zone=True, has_crashed=True)
+    change_answers(world, disk_read_only=True, database_revision=200)
+
+    names = "etcd-1,etcd-2,etcd-3"
+    DamagedCluster(world).account.run(f"etcd-resize repair --give-up {names} --abandon {names} --yes")
+    assert world.state.restarts_on_new_instances
+    return world
+
+
+def test_members_that_were_abandoned_with_read_only_disks_do_not_count_as_returned() -> None:
+    world = abandon_members_with_read_only_disks()
+    assert set(world.state.recovery.unstopped_instances) == set(world.hosts)
+
+    check_no_member_has_returned(world.stack())
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"database_revision": 201}, {"database_revision": None}, {"disk_read_only": False}],
+    ids=["newer-revision", "etcd-runs", "writable-disk"],
+)
+def test_members_that_were_abandoned_with_read_only_disks_return_with_any_change(
+    change: dict[str, object],
+) -> None:
+    world = abandon_members_with_read_only_disks()
+    change_answers(world, **change)
+
+    with pytest.raises(Refused, match="may have returned"):
+        check_no_member_has_returned(world.stack())

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from etcd_resize.model.records import BOOTSTRAPPING
-from tests.support.fakes.recovery.recovery_steps import get_host
+from tests.support.fakes.recovery.recovery_steps import get_host, recover_without_replacements
 from tests.support.sweep.operations import Operation, SweptWorld
 from tests.support.sweep.stack import SweptStack
 from tests.support.sweep.worlds import situations
@@ -43,6 +43,20 @@ def _leave_survivor_without_space() -> SweptStack:
     world = situations.leave_one_survivor()
     get_host(world, 3).machine.unrestorable = True
     return world
+
+
+def _refill_disks_of_given_up_members() -> SweptStack:
+    """Let given-up members take another write, before their disks are full again."""
+    world = situations.fill_disks(1, 2, 3)
+    recover_without_replacements(world, ["etcd-1", "etcd-2", "etcd-3"])
+    world.clock.sleep(600)
+
+    situations.break_hosts(world, 1, 2, 3, is_disk_full=False)
+    for instance in world.hosts:
+        world.set_power(instance, is_powered=True)
+    assert world.write()
+
+    return situations.break_hosts(world, 1, 2, 3, is_disk_full=True)
 
 
 def _enable_staging() -> SweptStack:
@@ -118,6 +132,11 @@ WORLDS = (
         "returned-cluster",
         partial(situations.return_abandoned_cluster, 3, is_fenced=False),
         fails_aws_calls=False,
+    ),
+    SweptWorld(
+        "replace-returned-full-disks",
+        lambda: Operation(_refill_disks_of_given_up_members(), "replace --all --yes"),
+        holds_back=True,
     ),
     _define_repair(
         "abandoned-cluster", situations.abandon_whole_cluster, holds_back=True, fails_aws_calls=False
