@@ -211,7 +211,12 @@ def _describe_failure(member: AssessedMember) -> str:
     instance = (
         f", and its instance {member.instance.id} is {member.instance.state}" if member.instance else ""
     )
-    return f"{member.name} is not healthy: {member.reported.problem or 'it stops'}{instance}"
+    text = f"{member.name} is not healthy: {member.reported.problem or 'it stops'}{instance}"
+
+    # Deleted files that the agent reports now have a finding of their own.
+    if member.would_lose_data_in_restart and not member.figures.deleted_files:
+        return f"{text}. Its agent last reported deleted files, so do not reboot it"
+    return text
 
 
 def _describe_rejected_starts(members: Iterable[AssessedMember], situation: Situation) -> Iterator[str]:

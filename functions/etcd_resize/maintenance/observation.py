@@ -28,6 +28,7 @@ from etcd_resize.model.certificates.certificate_fields import parse_certificate_
 from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.membership import ClusterView, format_hex_id
 from etcd_resize.planning.health.comparison import ComparisonInput
+from etcd_resize.planning.health.evidence import list_instances_with_deleted_files
 from etcd_resize.planning.health.links import (
     add_agent_reports,
     build_links_from_metrics,
@@ -227,7 +228,14 @@ def add_comparison_and_history(stack: ManagedStack, observed: Observations, *, s
             newest_snapshot=observed.snapshot,
         ),
     )
-    history = replace(history, divergences=comparison.divergences, names=previous.names)
+    history = replace(
+        history,
+        divergences=comparison.divergences,
+        names=previous.names,
+        instances_with_deleted_files=list_instances_with_deleted_files(
+            observed.evidence_by_instance, previous
+        ),
+    )
 
     if store and history != previous:
         try:

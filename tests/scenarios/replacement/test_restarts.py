@@ -11,6 +11,7 @@ import pytest
 
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.instance_status import FAILED, READY, SIGNED_PROTOCOL, UNKNOWN, InstanceStatus
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING
 from tests.support.account.advice import find_advice
 from tests.support.account.damaged_cluster import DamagedCluster
@@ -27,7 +28,7 @@ from tests.support.fakes.recovery.recovery_steps import (
     restore_without_replacements,
 )
 from tests.support.fakes.updates.schedules import invoke_health_function
-from tests.support.sweep.stack import SweptStack
+from tests.support.sweep.stack import SweptCluster, SweptStack
 from tests.support.sweep.worlds import situations
 
 RESTARTS = TEMPLATE_DEFAULTS | {"RestartMembers": "on"}
@@ -188,6 +189,85 @@ def test_member_with_deleted_files_is_not_rebooted_when_its_agent_falls_silent()
     situations.break_hosts(world, 2, is_firewalled=True)
     run_health_checks(world, 8)
     assert world.instances.power_actions == []
+
+
+def silence_member_with_deleted_files(parameters: dict[str, str] = RESTARTS) -> SweptStack:
+    """Let a check see the deleted database of the healthy etcd-2, whose etcd and agent then fall silent together."""
+    world = situations.delete_database_files(3, 2)
+    run_health_checks(world, 1, parameters)
+    return situations.break_hosts(world, 2, is_firewalled=True)
+
+
+@pytest.mark.parametrize("parameters", [RESTARTS, TEMPLATE_DEFAULTS], ids=["restarts-on", "turned-on-later"])
+def test_deleted_files_from_before_an_outage_prevent_the_reboot(parameters: dict[str, str]) -> None:
+    world = silence_member_with_deleted_files(parameters)
+
+    run_health_checks(world, 4)
+    world.clock.sleep(3600)  # The record of the outage does not outlast such a gap between the checks.
+    run_health_checks(world, 4)
+
+    assert world.instances.power_actions == []
+
+
+@pytest.mark.parametrize(
+    "status",
+    [InstanceStatus(UNKNOWN), InstanceStatus(FAILED), InstanceStatus(READY, protocol=SIGNED_PROTOCOL)],
+    ids=["incomplete", "failed", "without-systemd"],
+)
+def test_answer_that_says_nothing_about_the_files_does_not_permit_the_reboot(status: InstanceStatus) -> None:
+    world = hide_member_with_deleted_files()
+    run_health_checks(world, 1)
+
+    get_host(world, 2).add_faults_to_status = lambda _: status
+    run_health_checks(world, 4)
+
+    assert world.instances.power_actions == []
+
+
+def test_member_is_rebooted_again_after_it_has_reported_intact_files() -> None:
+    world = silence_member_with_deleted_files()
+    situations.break_hosts(world, 2, is_firewalled=False, has_deleted_database=False)
+    run_health_checks(world, 1)
+
+    situations.break_hosts(world, 2, is_firewalled=True)
+    run_health_checks(world, 4)
+
+    assert world.instances.power_actions == [f"restart {get_instance(world, 2)}"]
+
+
+def test_commands_spare_a_silent_member_with_deleted_files_and_its_replacement_starts_afresh() -> None:
+    world = silence_member_with_deleted_files()
+    run_health_checks(world, 4)
+    account = SweptCluster(world).account
+
+    assert "its files were deleted" in account.run("etcd-resize restart etcd-2").stderr
+    status = run_status(world)
+    assert "last reported deleted files, so do not reboot it" in " ".join(status.split())
+    assert not get_host(world, 2).database.is_damaged
+
+    account.run(find_advice(status)).check_exit_status()
+    situations.break_hosts(world, 2, is_firewalled=True)
+    run_health_checks(world, 4)
+
+    assert world.instances.power_actions == [f"restart {get_instance(world, 2)}"]
+
+
+def test_repair_does_not_reboot_a_silent_member_with_deleted_files() -> None:
+    world = situations.terminate_members(silence_member_with_deleted_files(), 1, 3)
+    instance = get_instance(world, 2)
+
+    refusal = DamagedCluster(world).account.run("etcd-resize repair --yes")
+
+    assert "--give-up etcd-2" in refusal.stderr
+    assert not world.hosts[instance].database.is_damaged
+
+
+def test_stopped_instance_can_be_started_although_its_files_were_deleted() -> None:
+    world = situations.stop_instances(silence_member_with_deleted_files(), 2)
+
+    DamagedCluster(world).account.run("etcd-resize restart etcd-2")
+
+    assert get_host(world, 2).is_powered
 
 
 def test_member_with_deleted_files_is_still_replaced() -> None:

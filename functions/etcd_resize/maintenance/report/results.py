@@ -169,10 +169,16 @@ class Observations:
             replace(
                 self._get_evidence(managed.identity),
                 instance_type=managed.launch_settings.get("InstanceType", ""),
+                had_deleted_files=managed.instance in self.history.instances_with_deleted_files,
             )
             for managed in self.state.members
             if not self.view or self.view.find_member_by_url(managed.identity.peer_url)
         ]
+
+    @property
+    def evidence_by_instance(self) -> dict[str, MemberEvidence]:
+        """Return what is known about each of the stack's members, by the ID of its instance."""
+        return {managed.instance: self._get_evidence(managed.identity) for managed in self.state.members}
 
     def _get_evidence(self, identity: Identity) -> MemberEvidence:
         return collect_evidence(identity, self.view, self.instance_statuses, self.metrics, self.history)

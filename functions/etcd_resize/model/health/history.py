@@ -2,7 +2,8 @@
 
 etcd's counters only say how often something has happened since the process started. The history keeps their last
 values, so that the next check can tell what has happened recently. It also remembers the diverged members, so
-that they are not mistaken for dead ones after they have stopped, and since when the DNS names exist.
+that they are not mistaken for dead ones after they have stopped, the instances with deleted files, so that they are
+not rebooted once their agents are silent, and since when the DNS names exist.
 """
 
 from __future__ import annotations
@@ -50,6 +51,8 @@ class HealthHistory:
     """The counters of each learner, by its hexadecimal ID. They explain a slow join, and never fire an alarm."""
     names: NameHistory = field(default_factory=NameHistory)
     """The history of the DNS names, which outlasts a recovery."""
+    instances_with_deleted_files: tuple[str, ...] = ()
+    """The instances whose agents have reported deleted files under a running etcd, and nothing else since."""
 
     def get_divergences(self, cluster_id: int) -> tuple[Divergence, ...]:
         """Return the diverged members, unless a recovery has replaced the cluster since they were found."""

@@ -107,8 +107,12 @@ class AssessedMember:
 
     @property
     def would_lose_data_in_restart(self) -> bool:
-        """Return whether the member's files were deleted, so that its data exists only as long as its etcd runs."""
-        return bool(self.figures.deleted_files)
+        """Return whether the member's files were deleted, so that its data exists only as long as its etcd runs.
+
+        A silent agent's last report counts, too, unless the instance has stopped, and the data is lost already.
+        """
+        may_be_running = not (self.instance and (self.instance.is_stopped or self.instance.is_terminated))
+        return bool(self.figures.deleted_files) or (self.figures.had_deleted_files and may_be_running)
 
     @property
     def may_vote(self) -> bool:

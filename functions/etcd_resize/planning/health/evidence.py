@@ -14,7 +14,7 @@ from etcd_resize.etcd.tuning import estimate_usable_memory_bytes
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.health.history import HealthHistory, MemberHistory
 from etcd_resize.model.health.report import MemberFigures
-from etcd_resize.model.instance_status import DATABASE_FILE, WAL_FILES, InstanceStatus
+from etcd_resize.model.instance_status import DATABASE_FILE, READY, SIGNED_PROTOCOL, WAL_FILES, InstanceStatus
 from etcd_resize.model.membership import ClusterView, Health, Identity, format_hex_id
 from etcd_resize.model.probes.load import ClientLoad
 from etcd_resize.model.probes.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
@@ -64,6 +64,8 @@ class MemberEvidence:
     is_learner: bool = False
     instance_type: str = ""
     """The type with which the stack has launched the member's instance, or empty if it is unknown."""
+    had_deleted_files: bool = False
+    """Whether the history remembers deleted files on the member's instance."""
 
     @property
     def is_responding(self) -> bool:
@@ -173,6 +175,30 @@ def collect_evidence(
         address=identity.address,
         is_learner=bool(member and member.is_learner),
     )
+
+
+def list_instances_with_deleted_files(
+    evidence: Mapping[str, MemberEvidence], previous: HealthHistory
+) -> tuple[str, ...]:
+    """Return the instances whose data may exist only in a running etcd. ``evidence`` is keyed by instance ID.
+
+    An instance of the ``previous`` history stays in the list until its agent has checked the files again.
+    """
+    remembered = previous.instances_with_deleted_files
+    return tuple(
+        instance
+        for instance, member in sorted(evidence.items())
+        if member.deleted_files or (instance in remembered and not _has_checked_files(member.status))
+    )
+
+
+def _has_checked_files(status: InstanceStatus) -> bool:
+    """Return whether an agent's answer says anything about deleted files.
+
+    The agent skips that check if systemd does not answer. It then omits the unit's state, if its protocol has one.
+    """
+    has_systemd_failed = status.protocol >= SIGNED_PROTOCOL and status.unit_state is None
+    return status.state == READY and not has_systemd_failed
 
 
 def is_disk_full(status: InstanceStatus) -> bool:
@@ -323,6 +349,7 @@ def collect_figures(member: MemberEvidence) -> MemberFigures:
         cpu=status.cpu,
         client_load=member.client_load,
         deleted_files=member.deleted_files,
+        had_deleted_files=member.had_deleted_files,
         database_revision=status.revision or status.database_revision,
         activating_seconds=status.etcd_uptime_seconds if status.unit_state == "activating" else None,
         exits=member.exits,

@@ -216,14 +216,14 @@ def record_starting_members(outages: Outages, assessment: Assessment, now: float
 def record_reboot_obstacles(outages: Outages, assessment: Assessment, now: float) -> Outages:
     """Return the outages with the reasons why their members must not be rebooted.
 
-    A silent agent changes nothing, because one missed answer must not cost a member its data.
+    A silent agent removes no reason, because one missed answer must not cost a member its data.
     """
     addresses = {managed.instance: managed.address for managed in assessment.report.managed}
     members_by_address = {member.address: member for member in assessment.members}
 
     def update_outage(outage: Outage) -> Outage:
         member = members_by_address.get(addresses.get(outage.instance, ""))
-        if member and member.figures.has_agent_answered:
+        if member and (member.figures.has_agent_answered or member.would_lose_data_in_restart):
             outage = replace(outage, would_lose_data=member.would_lose_data_in_restart)
         if member and member.is_responding and member.cause and member.cause.kind == "partition":
             outage = replace(outage, seen_cut_off_at=now)

@@ -72,6 +72,12 @@ def _fill_disk() -> SweptStack:
     return situations.break_hosts(situations.create_healthy_stack(), 2, is_disk_full=True)
 
 
+def _silence_member_with_deleted_files() -> SweptStack:
+    world = situations.delete_database_files(3, 2)
+    check_cluster_health(world.stack())
+    return situations.break_hosts(world, 2, is_firewalled=True)
+
+
 def _start_member_slowly() -> SweptStack:
     world = situations.create_healthy_stack()
     world.set_durations(Durations(start=3600, database_bytes=8 * 1024**3))
@@ -97,6 +103,7 @@ WORLDS = (
     _define_world("stopped-member", _stop_member),
     _define_world("full-disk", _fill_disk),
     _define_world("terminated-member", situations.lose_one_member),
+    _define_world("silent-member-with-deleted-files", _silence_member_with_deleted_files),
     _define_world("starting-member", _start_member_slowly, holds_back=True),
     _define_world("two-dead-members", _lose_two_of_five_members, holds_back=True),
     _define_world("no-quorum", situations.stop_newest_survivor, holds_back=True),
