@@ -255,16 +255,18 @@ class LivePage:
             raise PlaygroundError(f"ClusterSize is a whole number from 1 to {MAX_CLUSTER_SIZE}.")
         if self.stopping.is_set():
             raise PlaygroundError("The playground is shutting down.")
-        if not self._deploy_lock.acquire(blocking=False):
-            raise PlaygroundError("A deployment is running already. Wait until it has ended.")
-        self._add_event_line(f"page: sam deploy, ClusterSize={size}")
-        self._deployment = {"size": size, "runs": True}
+        with self._deploy_lock:
+            if self._deployment.get("runs"):
+                raise PlaygroundError("A deployment is running already. Wait until it has ended.")
+            self._add_event_line(f"page: sam deploy, ClusterSize={size}")
+            self._deployment = {"size": size, "runs": True}
+
         thread = self._create_thread(lambda: self._run_deployment(size))
         self._threads.append(thread)
         thread.start()
 
     def _run_deployment(self, size: int) -> None:
-        """Run `sam deploy`, store its outcome for the page, and release the deployment lock."""
+        """Run `sam deploy`, and store its outcome for the page, which allows the next deployment."""
         try:
             deployment = self._playground.deploy(self._stack, {"ClusterSize": str(size)})
             result = {
@@ -274,11 +276,10 @@ class LivePage:
             }
         except Exception as error:  # noqa: BLE001 - the page must show every kind of failure
             result = {"ok": False, "seconds": 0.0, "reason": str(error)}
-        self._deployment = {"size": size, "runs": False, **result}
         self._add_event_line(
             f"page: sam deploy, ClusterSize={size}: {'done' if result['ok'] else result['reason']}"
         )
-        self._deploy_lock.release()
+        self._deployment = {"size": size, "runs": False, **result}
 
     def _add_event_line(self, text: str) -> None:
         self._lines.append(f"{time.time() - self._started:6.1f} s  {text}")

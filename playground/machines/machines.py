@@ -98,9 +98,11 @@ class MachineError(Exception):
 class BootableMachine(Protocol):
     """The interface that `MachineManager` needs from both process machines and container machines."""
 
-    record: dict[str, Any]
-    """The content of machine.json, which has all fields of `Machine` except `user_data` and `folder`."""
     user_data: bytes
+
+    @property
+    def record(self) -> dict[str, Any]:
+        """Return the content of machine.json, which has all fields of `Machine` except `user_data` and `folder`."""
 
     def boot(self, conditions: BootConditions) -> bool:
         """Boot the machine for the first time, and return whether the boot succeeded.
@@ -174,9 +176,10 @@ def is_paused(machine: Machine) -> bool:
 
 def restart(machine: Machine) -> None:
     """Start a machine again with its data, and shut it down first if it is running."""
+    current = _read_machine(machine.folder) or machine  # The caller's view may be outdated.
     write_desired_power_state(machine.folder, running=True)
-    send_signal(machine, signal.SIGTERM)
-    resume(machine)  # A paused machine does not react to SIGTERM.
+    send_signal(current, signal.SIGTERM)
+    resume(current)  # A paused machine does not react to SIGTERM.
 
 
 def disconnect_network(machine: Machine) -> None:

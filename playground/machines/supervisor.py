@@ -41,7 +41,7 @@ class SupervisedMachine:
     def __init__(self, folder: Path, launch: LaunchSpec, name: str = "") -> None:
         self.folder = folder
         self.user_data = launch.user_data
-        self.record: dict[str, Any] = {
+        self._record: dict[str, Any] = {
             "kind": self.kind,
             "instance": launch.instance,
             "address": launch.address,
@@ -62,6 +62,12 @@ class SupervisedMachine:
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "user-data").write_bytes(launch.user_data)
         self.update_record()
+
+    @property
+    def record(self) -> dict[str, Any]:
+        """Return the machine's record. It is neither ahead of machine.json nor behind it."""
+        with self._lock:
+            return dict(self._record)
 
     def boot(self, conditions: BootConditions) -> bool:
         """Boot the machine for the first time, start its supervisor thread, and return whether it could boot."""
@@ -109,8 +115,8 @@ class SupervisedMachine:
     def update_record(self, **changes: object) -> None:
         """Update fields of the machine's record, and write the record to machine.json."""
         with self._lock:
-            self.record.update(changes)
-            json_files.write_atomically(self.folder / "machine.json", self.record)
+            self._record.update(changes)
+            json_files.write_atomically(self.folder / "machine.json", self._record)
 
     def _prepare_first_boot(self, conditions: BootConditions) -> bool:
         """Prepare the machine for its first boot, and return whether it can boot."""
@@ -163,7 +169,7 @@ class SupervisedMachine:
         the machine arrives.
         """
         for attempt in itertools.count():
-            status = self._run_main_process()
+            status = self._run_main_process(request_number)
             if self._detect_new_power_request_and_record_stop(request_number):
                 return
             restart_delay = self._get_restart_delay(status, attempt)
@@ -198,12 +204,18 @@ class SupervisedMachine:
             if self._terminated.wait(min(POLL_INTERVAL_SECONDS, seconds)):
                 return
 
-    def _run_main_process(self) -> int:
+    def _run_main_process(self, request_number: int) -> int:
         """Start the machine's main process, wait for it to exit, and return its exit status."""
         process = self._start_main_process()
         self.update_record(state="running", pid=process.pid, started=read_start_time(process.pid) or "")
-        if not machines.read_desired_power_state(self.folder)["running"]:
-            process.kill()  # The power was cut before anybody could know this process.
+
+        # A request that has arrived during the start could not signal this process, which was not recorded yet.
+        request = machines.read_desired_power_state(self.folder)
+        if not request["running"]:
+            process.kill()
+        elif request["number"] != request_number or self._terminated.is_set():
+            process.terminate()
+
         status = process.wait()
         self._clean_up_after_exit()
         return status

@@ -67,12 +67,15 @@ class Stack:
         return resources
 
     def set_status(self, status: str, reason: str = "") -> None:
-        """Set the stack's status, and record it in the stack's events and in the journal."""
-        self.record["StackStatus"] = status
+        """Set the stack's status, and record it in the stack's events and in the journal.
+
+        The status changes last, so that a client that has waited for it finds its reason and its records.
+        """
         self.record["StackStatusReason"] = reason
         self.record["LastUpdatedTime"] = internals.now_iso()
+        self.journal.write("stack", stack=self.name, status=status, reason=reason)
         self.add_event(self.name, STACK_TYPE, status, reason, self.id)
-        self.write_status_to_journal()
+        self.record["StackStatus"] = status
 
     def write_status_to_journal(self) -> None:
         """Write the stack's current status to the journal."""

@@ -436,11 +436,14 @@ def test_a_stack_whose_creation_was_rolled_back_can_only_be_deleted(cloud: Stack
         cloud.preview_changes("stillborn", template)
 
 
-def test_stack_refuses_updates_during_an_update_and_its_cleanup(cloud: StackClient) -> None:
+def test_stack_refuses_updates_during_an_update_and_its_cleanup(cloud: StackClient, tmp_path: Path) -> None:
     """Two concurrent deployments cannot both succeed."""
+    updating, cleaning_up = tmp_path / "updating", tmp_path / "cleaning-up"
+    updating.touch()
+    cleaning_up.touch()
     retained, removed = (
-        build_custom_resource("A", "Value: !Ref Value, UpdateSeconds: 1"),
-        build_custom_resource("B", "DeleteSeconds: 2"),
+        build_custom_resource("A", f"Value: !Ref Value, UpdateWaitsWhile: '{updating}'"),
+        build_custom_resource("B", f"DeleteWaitsWhile: '{cleaning_up}'"),
     )
     assert cloud.create("busy", TEMPLATE_HEADER + retained + removed) == "CREATE_COMPLETE"
     other_change_set = cloud.cloudformation.create_change_set(
@@ -450,12 +453,14 @@ def test_stack_refuses_updates_during_an_update_and_its_cleanup(cloud: StackClie
         Parameters=to_api_parameters({"Provider": cloud.provider, "Value": "c"}),
     )["Id"]
     cloud.start_update("busy", TEMPLATE_HEADER + retained, Value="b")
-    for status in ("UPDATE_IN_PROGRESS", "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"):
+    markers = {"UPDATE_IN_PROGRESS": updating, "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS": cleaning_up}
+    for status, marker in markers.items():
         wait_until(lambda status=status: cloud.playground.get_stack_status("busy") == status, status)  # type: ignore[misc]
         with pytest.raises(ClientError, match=f"{status} state"):
             cloud.preview_changes("busy", TEMPLATE_HEADER + retained, Value="c")
         with pytest.raises(ClientError, match=f"{status} state"):
             cloud.cloudformation.execute_change_set(ChangeSetName=other_change_set)
+        marker.unlink()
     assert cloud.playground.wait_for_stack_operation("busy") == "UPDATE_COMPLETE"
     with pytest.raises(ClientError, match="OBSOLETE"):
         cloud.cloudformation.execute_change_set(ChangeSetName=other_change_set)

@@ -128,7 +128,7 @@ def test_a_machine_says_why_it_cannot_install_etcd(cloud: StackClient) -> None:
     cloud.ec2.modify_subnet_attribute(SubnetId=parameters["Subnet"], MapPublicIpOnLaunch={"Value": True})
     (machine,) = cloud.playground.list_machines()
     state = machine.folder / "root/etc/etcd-resize/state"
-    wait_until(state.exists, "its installation has ended")
+    wait_until(lambda: state.exists() and state.read_text(), "its installation has ended")
     assert state.read_text() == "failed: E: Unable to locate package etcd-server\n"
     assert cloud.delete("no-way") == "DELETE_COMPLETE"
 
