@@ -129,6 +129,8 @@ class ResizeObserver:
         """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""
         self._unhealthy_since: dict[int, float] = {}
         """When each unhealthy voter was first seen unhealthy in a cluster with a quorum, by member ID."""
+        self._announced_shutdowns: set[Identity] = set()
+        """The instances whose last response has reported a pending shutdown."""
         self._last_view: ClusterView | None = None
         self._diagnosis = LearnerDiagnosis(stack, gateway)
 
@@ -146,7 +148,9 @@ class ResizeObserver:
         identities = [
             candidate
             for number, candidate in enumerate(self._pending_members)
-            if number < joining_count or self._statuses[candidate].state != READY
+            if number < joining_count
+            or self._statuses[candidate].state != READY
+            or self._statuses[candidate].pending_shutdown
         ]
         view = self._read_view_and_verify_cluster_id(identities if is_poll_due else ())
 
@@ -168,6 +172,7 @@ class ResizeObserver:
             else [identity for identity in pending if identity not in self._pending_members]
         )
         self._statuses |= self._services.proxy.get_instance_statuses(unpolled)
+        self._track_announced_shutdowns()
         self._pending_members = pending
         if is_poll_due:
             self._statuses_polled_at = now
@@ -176,7 +181,21 @@ class ResizeObserver:
             self._last_view = view
             self._unhealthy_since = resize.track_unhealthy_voters(self._unhealthy_since, view, now)
         unhealthy_seconds = {member_id: now - since for member_id, since in self._unhealthy_since.items()}
-        return ObservedState(view, self._statuses, unhealthy_seconds=unhealthy_seconds, learner_causes=causes)
+        return ObservedState(
+            view,
+            self._statuses,
+            unhealthy_seconds=unhealthy_seconds,
+            learner_causes=causes,
+            announced_shutdowns=frozenset(self._announced_shutdowns),
+        )
+
+    def _track_announced_shutdowns(self) -> None:
+        """Remember which instances have reported a pending shutdown, until they report otherwise."""
+        for identity, status in self._statuses.items():
+            if status.pending_shutdown:
+                self._announced_shutdowns.add(identity)
+            elif status.is_known:
+                self._announced_shutdowns.discard(identity)
 
     def _read_view_and_verify_cluster_id(self, identities: Iterable[Identity]) -> ClusterView | None:
         """Return the current view of the cluster, or None if the cluster has not started yet.

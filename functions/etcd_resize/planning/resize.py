@@ -87,6 +87,13 @@ MAX_JOIN_ATTEMPTS = 3
 """The maximum number of times that a member is added if its etcd does not start."""
 CRASH_LOOP_UPTIME_SECONDS = 5
 """An etcd that has been running for this long may have overcome the cause of its earlier exits."""
+REBOOT_DURATION_SECONDS = 180.0
+"""How long a new instance is expected to need at most from the start of a reboot until it is ready again."""
+MAX_OPTIONAL_WAIT_SECONDS = 600.0
+"""How long an operation that must not fail may wait for reboots. It needs the rest of its time for the joins."""
+PENDING_SHUTDOWN_REMEDY = (
+    "let BaseUserData reboot at once or not at all, and never power off, or increase TimeoutSeconds"
+)
 
 
 @dataclass(frozen=True)
@@ -117,6 +124,10 @@ class DesiredState:
     rollback: bool = False
     is_recovered: bool = False
     """Whether a repair or a restore starts the cluster, or has started it."""
+    is_recovering: bool = False
+    """Whether a repair or a restore is in progress, so that the members join on their own instances."""
+    is_created_from_snapshot: bool = False
+    """Whether this event creates the stack's cluster from a snapshot."""
 
     @property
     def addresses(self) -> frozenset[str]:
@@ -159,6 +170,8 @@ class ObservedState:
     again when the plan has to wait for something else in between."""
     learner_causes: Mapping[int, Problem] = field(default_factory=dict)
     """What has been found to hold up a learner, by its member ID. It only explains a wait, and decides nothing."""
+    announced_shutdowns: frozenset[Identity] = frozenset()
+    """The new instances whose last response has reported a pending shutdown. This explains why they are silent."""
 
     def get_instance_status(self, desired: DesiredMember) -> InstanceStatus:
         """Return the status of a member's instance. An instance that was not polled counts as unreachable."""
@@ -195,7 +208,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
     if view is None:
         steps = (
             _plan_refusal_if_new_instance_failed_or_incompatible(observed, new_members, ())
-            or _plan_wait_if_new_instances_not_ready(target, observed, new_members)
+            or _plan_wait_if_new_instances_not_ready(target, observed, progress, new_members)
             or _plan_bootstrap(target, observed, progress)
         )
     else:
@@ -210,7 +223,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
                 observed, new_members, [member.health.version for member in view.voters]
             )
             or _plan_early_join_commands(target, view, observed, progress, new_members)
-            or _plan_wait_if_new_instances_not_ready(target, observed, new_members)
+            or _plan_wait_if_new_instances_not_ready(target, observed, progress, new_members)
             or _plan_join(target, view, observed, progress, new_members)
             or plan_instance_protection_changes(target, progress)
             or _plan_stabilization(target, view, progress)
@@ -342,20 +355,91 @@ def _plan_refusal_if_new_instance_failed_or_incompatible(
 
 
 def _plan_wait_if_new_instances_not_ready(
-    target: DesiredState, observed: ObservedState, new_members: Sequence[DesiredMember]
+    target: DesiredState, observed: ObservedState, progress: Progress, new_members: Sequence[DesiredMember]
 ) -> tuple[Step, ...]:
     """Return a ``Wait`` step if any new instance is not ready to join, or otherwise an empty tuple."""
-    statuses = [(desired.name, observed.get_instance_status(desired)) for desired in new_members]
-    reasons = [f"{name} {status.not_ready_reason}" for name, status in statuses if status.state != READY]
-    remedy = "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
-    if any(status.state == UNREACHABLE for _, status in statuses):
-        remedy = "check that the image boots and fits Dialect, and that no network ACL blocks port 2378"
+    unready = _list_unready_members(target, observed, progress, new_members)
+    if not unready:
+        return ()
+
+    reason = "; ".join(_explain_unready_member(observed, desired) for desired in unready)
+    remedy = _choose_remedy_for_unready_members(target, observed, unready)
+    return (Wait("instances", reason, target.ready_timeout, remedy=remedy),)
+
+
+def _list_unready_members(
+    target: DesiredState, observed: ObservedState, progress: Progress, new_members: Sequence[DesiredMember]
+) -> list[DesiredMember]:
+    """Return the new members whose instances are not ready, or must reboot before they join.
+
+    New instances have the same UserData, so they would reboot together, and could cost the cluster its quorum.
+    """
+    must_not_fail = _is_restoring_service(target, observed.view, new_members)
+
+    def is_ready(status: InstanceStatus) -> bool:
+        if status.state != READY:
+            return False
+        if not status.pending_shutdown:
+            return True
+        return must_not_fail and not _can_afford_to_wait_for_reboot(target, progress, status)
+
+    return [desired for desired in new_members if not is_ready(observed.get_instance_status(desired))]
+
+
+def _is_restoring_service(
+    target: DesiredState, view: ClusterView | None, new_members: Sequence[DesiredMember]
+) -> bool:
+    """Return whether the event is a rollback, a recovery or a restore, or only replaces dead or lost members."""
+    if target.rollback or target.is_recovering or target.is_created_from_snapshot:
+        return True
+
+    voters = view.voters if view else ()
+    serving = [voter for voter in voters if voter.health.serving and voter.hosts & target.addresses]
+    return len(serving) + len(new_members) <= target.previous_size
+
+
+def _can_afford_to_wait_for_reboot(target: DesiredState, progress: Progress, status: InstanceStatus) -> bool:
+    """Return whether an event that must not fail has the time to wait until an instance has rebooted.
+
+    Such an event waits if it can, because a reboot during the joins could make it fail, too. The decision is final
+    once the joins have begun.
+    """
+    has_begun = progress.started or any(not command.sent_early for command in progress.accepted_commands)
+    if has_begun or target.rollback or target.is_recovering:
+        return False
+
+    waited = progress.waited if progress.waited_for == "instances" else 0.0
+    seconds_until_reboot = max(status.shutdown_seconds or 0, 0)
+    total_wait = waited + seconds_until_reboot + REBOOT_DURATION_SECONDS
+    return total_wait <= min(target.ready_timeout, MAX_OPTIONAL_WAIT_SECONDS)
+
+
+def _explain_unready_member(observed: ObservedState, desired: DesiredMember) -> str:
+    """Return why a new member cannot join yet."""
+    status = observed.get_instance_status(desired)
+    reason = f"{desired.name} {status.not_ready_reason}"
+    if status.state == UNREACHABLE and desired.identity in observed.announced_shutdowns:
+        return f"{reason}, and last reported a pending reboot or shutdown"
+    return reason
+
+
+def _choose_remedy_for_unready_members(
+    target: DesiredState, observed: ObservedState, unready: Sequence[DesiredMember]
+) -> str:
+    """Return what the user should do if these members do not become ready in time."""
     if any(
-        desired in target.managed_members and observed.get_instance_status(desired).state == UNREACHABLE
-        for desired in new_members
+        observed.get_instance_status(desired).pending_shutdown
+        or desired.identity in observed.announced_shutdowns
+        for desired in unready
     ):
-        remedy = CHECK_STATUS_REMEDY  # This instance has answered before, so its image does boot.
-    return (Wait("instances", "; ".join(reasons), target.ready_timeout, remedy=remedy),) if reasons else ()
+        return PENDING_SHUTDOWN_REMEDY
+
+    silent = [desired for desired in unready if observed.get_instance_status(desired).state == UNREACHABLE]
+    if any(desired in target.managed_members for desired in silent):
+        return CHECK_STATUS_REMEDY  # This instance has answered before, so its image does boot.
+    if silent:
+        return "check that the image boots and fits Dialect, and that no network ACL blocks port 2378"
+    return "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
 
 
 def _plan_early_join_commands(
@@ -376,10 +460,11 @@ def _plan_early_join_commands(
     ):
         return ()
 
-    ready = list(takewhile(lambda desired: observed.get_instance_status(desired).state == READY, new_members))
-    if len(ready) == len(new_members):
+    unready = _list_unready_members(target, observed, progress, new_members)
+    if not unready:
         return ()
 
+    ready = list(takewhile(lambda desired: desired not in unready, new_members))
     commands = (
         JoinCommand(desired, _build_initial_cluster_option(target, view, desired), sent_early=True)
         for desired in ready[:2]

@@ -805,3 +805,29 @@ def test_resize_does_not_end_with_a_protected_instance_if_an_election_follows_th
     assert isinstance(wait, Wait)
     (step,) = plan_reconciliation(target, ObservedState(build_healthy_view(2), {}), SNAPSHOT_TAKEN).steps
     assert str(step) == "lift the protection of the instance i-3"
+
+
+# --- pending reboots ---
+
+
+def test_rollback_does_not_wait_for_a_pending_reboot() -> None:
+    status = replace(READY_STATUS, pending_shutdown="reboot", shutdown_seconds=10)
+    goal = build_goal(1, 2, added=1, rollback=True)
+
+    assert plan_steps(goal, build_healthy_view(1), status=status)[0] == "tell m2 to join the cluster"
+
+
+@pytest.mark.parametrize("seconds", [None, -500], ids=["not scheduled", "overdue"])
+def test_replacement_of_a_lost_member_stops_waiting_for_a_reboot_that_does_not_come(
+    seconds: int | None,
+) -> None:
+    status = replace(READY_STATUS, pending_shutdown="reboot", shutdown_seconds=seconds)
+    goal = replace(build_goal(1, 2, 3, added=1, ready_timeout=600), previous_size=3)
+    started = Progress(started=frozenset({StartEtcd(goal.members[1])}))
+
+    def plan_first_step(progress: Progress) -> str:
+        return plan_steps(goal, build_healthy_view(1), progress, status)[0]
+
+    assert plan_first_step(NO_PROGRESS).startswith("wait: m2 cannot join before its pending reboot;")
+    assert plan_first_step(Progress(waited_for="instances", waited=421)) == "tell m2 to join the cluster"
+    assert plan_first_step(started) == "tell m2 to join the cluster"

@@ -8,6 +8,7 @@
 . ./lib/obstacles.sh
 . ./lib/permissions.sh
 . ./lib/ports.sh
+. ./lib/shutdown.sh
 
 # An etcd that has run this long has overcome the error with which it last exited.
 STABLE_UPTIME_SECONDS=30
@@ -78,6 +79,18 @@ print_state_before_join() {
         echo "failed: cannot become a member: $obstacles"
     else
         echo "$state"
+    fi
+}
+
+# Print a pending shutdown, unless the instance is still booting, or has already joined.
+#
+# The state stays "ready", because only the functions know whether their operation can afford to wait.
+print_shutdown_before_join() {
+    if is_member && [ -e "$WAL_DIR" ]; then
+        return
+    fi
+    if is_installed && ! is_running_user_scripts; then
+        print_pending_shutdown
     fi
 }
 
@@ -277,6 +290,7 @@ print_certificates() {
 
 print_state
 echo "protocol $PROTOCOL_VERSION"
+print_shutdown_before_join
 read_unit_state
 print_membership
 print_log_evidence
