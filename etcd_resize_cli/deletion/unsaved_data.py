@@ -6,7 +6,7 @@ module therefore needs a function.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from etcd_resize.aws import find_instances, parse_tags
@@ -118,17 +118,24 @@ def _collect_facts(
     if has_left_joined_cluster or not state.deleting:
         return list(copies.values()), KeptData()
 
-    uris: Iterable[str] = ()
+    uris: Collection[str] = ()
     with denials.skip_on_error("find the last snapshot", CommandError):
         uris = snapshots.list_snapshots(account, stack)
     saved_at = find_last_snapshot_time(state, uris)
     diverged = {entry.instance for entry in read_divergences(account, stack) or () if not entry.snapshot}
 
+    # The members stay stopped even after a reboot, and the others are too few for a quorum.
+    has_ended_writes = bool(state.find_complete_snapshot(uris))
+
     described = [
-        _add_deletion(replace(copy, is_diverged=instance.id in diverged), instance, state, saved_at, attempt)
+        copy
+        if has_ended_writes and instance.id not in diverged
+        else _add_deletion(
+            replace(copy, is_diverged=instance.id in diverged), instance, state, saved_at, attempt
+        )
         for instance, copy in copies.items()
     ]
-    return described, KeptData(is_from_quorum=saved_at is not None, is_permanent=True)
+    return described, KeptData(is_from_quorum=has_ended_writes or saved_at is not None, is_permanent=True)
 
 
 def _add_deletion(

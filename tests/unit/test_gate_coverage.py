@@ -43,6 +43,7 @@ WRAPPERS = {
 EXEMPTIONS = {
     "executor.py:send_stop_command_with_new_certificate": "A confirmed recovery stops the whole cluster.",
     "old_cluster.py:stop_absent_instances": "A confirmed recovery stops the whole cluster.",
+    "last_writes.py:_try_to_stop": "An accepted deletion stops the whole cluster, just before its termination.",
     "instances.py:start": "It shares its retries with the stops, but only starts instances.",
     "fencing.py:stop_abandoned_instances": "The instances belong to a cluster that a recovery has replaced.",
     "fencing.py:_stop_abandoned_instances": "The instances belong to a cluster that a recovery has replaced.",

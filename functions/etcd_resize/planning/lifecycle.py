@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.model.records import ClusterResourceRecord, State
+from etcd_resize.model.records import ClusterResourceRecord, DeletionStop, State
 
 _STACK_DELETION_STATUSES = frozenset({StackStatus.DELETE_IN_PROGRESS, StackStatus.ROLLBACK_IN_PROGRESS})
 _UPDATE_STATUSES = frozenset({StackStatus.UPDATE_IN_PROGRESS, StackStatus.UPDATE_ROLLBACK_IN_PROGRESS})
@@ -115,7 +115,9 @@ def record_event(state: State, event: ClusterEvent) -> State:
         # An earlier release has also taken the cleanup of a rename for a deletion.
         is_doubtful = event.action == "Create" and state.has_data and not state.resource.logical_id
         resource = ClusterResourceRecord(event.logical_id, may_have_predecessor=is_doubtful)
-    return replace(state, resource=resource, deleting=False, deletion_verdict=None)
+    return replace(
+        state, resource=resource, deleting=False, deletion_verdict=None, deletion_stop=DeletionStop()
+    )
 
 
 def forget_cluster(state: State, stack_id: str) -> State:

@@ -29,6 +29,7 @@ from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, TakeSnapshot
+from etcd_resize.model.records import DeletionStop
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.preview import UNLISTED_SNAPSHOTS, RecoverySource
 from etcd_resize.planning.deletion.deletion_plan import (
@@ -38,6 +39,7 @@ from etcd_resize.planning.deletion.deletion_plan import (
     list_snapshot_candidates,
     plan_deletion,
 )
+from etcd_resize.planning.deletion.member_stop import choose_instances_to_stop
 from etcd_resize.planning.deletion.stakes import DeletionEvidence, collect_earlier_waivers
 from etcd_resize.planning.health.assessment import Quorum, assess_cluster
 from etcd_resize.planning.health.startup import START_GRACE_SECONDS, find_pending_start
@@ -116,7 +118,22 @@ class LastSnapshotSaver:
             elif plan.refusal:
                 raise self._build_error(plan.refusal)
             else:
-                return SavedData(plan.verdict, self._protected)
+                return SavedData(plan.verdict, self._protected, self._prepare_stop(view, plan, evidence))
+
+    def _prepare_stop(
+        self, view: ClusterView | None, plan: DeletionPlan, evidence: DeletionEvidence
+    ) -> DeletionStop:
+        """Return the record for the stop of the members, which only a cluster with a quorum still needs.
+
+        Without a quorum, the record of an earlier deletion stays, but its members are examined again.
+        """
+        if not (view and plan.takes_final_snapshot):
+            return replace(self._state.deletion_stop, is_complete=False)
+
+        database_bytes = max(member.health.db_size for member in view.members)
+        return DeletionStop(
+            choose_instances_to_stop(evidence), database_bytes, self._executor.last_snapshot_uri
+        )
 
     def _read_is_forced(self) -> bool:
         try:

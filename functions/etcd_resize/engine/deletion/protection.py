@@ -35,6 +35,7 @@ from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import (
+    DeletionStop,
     ManagedMember,
     State,
 )
@@ -59,6 +60,8 @@ class SavedData:
     """The data gate's permission to terminate the instances."""
     protected: set[str]
     """The instances that were protected in the meantime."""
+    stop: DeletionStop
+    """The step that follows once the deletion can no longer be refused."""
 
 
 class _DeletedByUpdate(Refused):
@@ -294,7 +297,7 @@ def save_data_and_unprotect_instances(executor: StepExecutor, save_data: Callabl
         raise Refused.from_problem(UNFINISHED_RECOVERY)
 
     # A cluster whose creation has not finished has no data to judge.
-    saved = SavedData(state.deletion_verdict or DataVerdict(), set())
+    saved = SavedData(state.deletion_verdict or DataVerdict(), set(), state.deletion_stop)
     if state.has_data and not state.deleting:
         try:
             saved = save_data()
@@ -305,7 +308,7 @@ def save_data_and_unprotect_instances(executor: StepExecutor, save_data: Callabl
         _check_not_deleted_by_update(executor)
 
     # A repetition of the whole event would store another last snapshot each time.
-    accepted = replace(stack.state, deleting=True, deletion_verdict=saved.verdict)
+    accepted = replace(stack.state, deleting=True, deletion_verdict=saved.verdict, deletion_stop=saved.stop)
     retry_deletion_step(stack, executor.request, partial(stack.lock.write_state, accepted), executor.deadline)
 
     presumed = {managed.instance for managed in state.members if managed.protected or stack.settings.protect}

@@ -29,6 +29,11 @@ def estimate_unpack_seconds(snapshot: RestoreSnapshot) -> float:
     return UNPACK_SECONDS_PER_GB * snapshot.size / _BYTES_PER_GB
 
 
+def estimate_database_save_seconds(database_bytes: int) -> float:
+    """Estimate how long it takes to upload the database of a stopped member, and to verify it."""
+    return SAVE_SECONDS_PER_GB * database_bytes / _BYTES_PER_GB
+
+
 def estimate_save_seconds(observation: Observation, snapshot: RestoreSnapshot) -> float:
     """Estimate how long it takes to stop the members and to save their data.
 
@@ -36,7 +41,7 @@ def estimate_save_seconds(observation: Observation, snapshot: RestoreSnapshot) -
     """
     members = observation.view.members if observation.view else ()
     database_bytes = max((member.health.db_size for member in members), default=0) or snapshot.size
-    return STOP_AND_START_SECONDS + OPEN_WATCH_SECONDS + SAVE_SECONDS_PER_GB * database_bytes / _BYTES_PER_GB
+    return STOP_AND_START_SECONDS + OPEN_WATCH_SECONDS + estimate_database_save_seconds(database_bytes)
 
 
 def estimate_downtime_seconds(

@@ -53,7 +53,9 @@ class WriteLedger:
         has_warned = any(
             EARLY_SNAPSHOT_PATTERN.search(terminal.output) for terminal in self._running_terminals
         )
-        return lost_writes - self._late_writes if has_warned or self.is_deleting() else lost_writes
+        # Unless a deletion claims to have saved all writes, the command says that later ones may be missing.
+        has_warned |= self.is_deleting() and not self._world.state.deletion_stop.is_complete
+        return lost_writes - self._late_writes if has_warned else lost_writes
 
     def check(self) -> None:
         """Assert that the promise holds."""

@@ -195,6 +195,10 @@ class FakeStacks:
             raise Forbidden(f"cannot look up the stack {name}: AccessDenied", remedy="")
         return self.stack
 
+    def is_being_deleted(self, stack_id: str) -> bool:
+        stack = self.stack if stack_id == events.STACK_ID else self.nested.get(stack_id)
+        return bool(stack and stack.status == StackStatus.DELETE_IN_PROGRESS)
+
     def find_member_stack(self, parent_id: str, number: int) -> StackDescription | None:
         return next((stack for name, stack in self.nested.items() if f"-Member{number}-" in name), None)
 
