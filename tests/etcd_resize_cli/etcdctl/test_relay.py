@@ -142,6 +142,15 @@ def test_members_have_unique_names_and_abandoned_ones_are_left_out() -> None:
     ]
 
 
+def test_member_with_the_data_from_before_a_restore_is_left_out() -> None:
+    addresses = {"10.0.0.1": "etcd-1", "10.0.0.2": "etcd-2"}
+    members = (DesiredMember(Identity("etcd", name, address), "i-1") for address, name in addresses.items())
+    state = State(members=tuple(map(ManagedMember, members)))
+    state = replace(state, recovery=replace(state.recovery, stale_addresses=("10.0.0.1",)))
+
+    assert list(list_member_urls(state)) == ["etcd-2"]
+
+
 @pytest.mark.usefixtures("idle_etcdctl")
 @pytest.mark.parametrize(
     ("response", "cause"),
