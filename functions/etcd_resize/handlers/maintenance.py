@@ -10,29 +10,21 @@ import logging
 import os
 from collections.abc import Mapping
 from contextlib import nullcontext
-from functools import partial
 from typing import Any
 
 from etcd_resize.aws.retries import limit_retries
-from etcd_resize.engine import snapshots
-from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.services import create_services, get_time_budget
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import InvalidRequest, MalformedRecord, Refused
 from etcd_resize.maintenance import adoption, authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, compact_and_defragment, defragment_all
 from etcd_resize.maintenance.job_log import log_job_error, log_job_run
+from etcd_resize.maintenance.snapshot_job import take_regular_snapshot
 from etcd_resize.model.formats.operation import Route, index_routes
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.maintenance import maintenance_operations as operations
 from etcd_resize.model.maintenance.jobs import Job
-from etcd_resize.model.membership import ClusterView
-from etcd_resize.model.plan import CHECK_STATUS_REMEDY, TakeSnapshot
-from etcd_resize.planning.health.comparison import check_is_snapshot_source
-from etcd_resize.planning.maintenance import housekeeping
-from etcd_resize.planning.recovery.survivors import check_is_current_cluster
 
 logger = logging.getLogger(__name__)
 
@@ -74,36 +66,9 @@ def run_maintenance_action(stack: ManagedStack, event: object, budget: float) ->
 def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> operations.UpkeepResponse:
     """Store an etcd snapshot in the stack's bucket, and copy it to the offsite bucket if there is one.
 
-    The snapshot comes from a healthy voter, preferably not the leader. The parameter ``SnapshotCopyBucket`` names
-    the offsite bucket.
-
-    Raises Refused if a cluster answers that a recovery has replaced, that has split off, or that has none of the
-    stack's members. A later repair would otherwise take the snapshot of the wrong data for the newest one.
+    The parameter ``SnapshotCopyBucket`` names the offsite bucket.
     """
-    response: operations.UpkeepResponse = {}
-
-    def read_view_of_current_cluster() -> ClusterView:
-        view = context.read_view_without_split_members()
-        state = context.stack.state
-        if state.recovery.number:
-            check_is_current_cluster(state, view)
-        if not view.has_any_host(state.addresses):
-            raise Refused("the cluster that answers has none of the stack's members", CHECK_STATUS_REMEDY)
-        check_is_snapshot_source(state, view)
-        return view
-
-    def apply_snapshot_step(step: TakeSnapshot) -> None:
-        response["Snapshot"] = snapshots.take_snapshot(
-            context.stack, context.gateway, step.source, comparable=True
-        )
-        response["Source"] = step.source.name
-
-    ControlLoop(
-        {TakeSnapshot: apply_snapshot_step},
-        context.stack.services.clock,
-        context.deadline,
-        explain_start=partial(explain_pending_start, context.stack),
-    ).run(read_view_of_current_cluster, housekeeping.plan_snapshot)
+    response = take_regular_snapshot(context)
     offsite_copies.copy_snapshot(context.stack, response["Snapshot"])
     return response
 
