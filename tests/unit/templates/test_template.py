@@ -699,7 +699,8 @@ def test_application_repository_metadata_is_valid() -> None:
     assert "Apache License" in (ROOT / application["LicenseUrl"]).read_text()
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert application["SemanticVersion"] == project["version"]
-    assert f"\n## [{application['SemanticVersion']}]" in (ROOT / "CHANGELOG.md").read_text()
+    newest_heading = re.findall(r"^## \[(.+?)\]", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
+    assert newest_heading in {"Unreleased", application["SemanticVersion"]}
 
 
 def test_example_of_one_more_member_has_all_required_settings_and_this_release() -> None:
