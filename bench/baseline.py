@@ -10,18 +10,21 @@ from pathlib import Path
 from playground.client.account import SAM_TIMEOUT_SECONDS, PlaygroundError
 from playground.host import tools
 from playground.load.world import World
-from scripts.interface.files import get_archive_version, list_release_archives
+from scripts.history import LATEST_RELEASE, RELEASED_COMMITS, extract_release
 
 _START_COMMAND = "import sys; from etcd_resize_cli.__main__ import main; sys.exit(main())"
 
 
 def extract_baseline(version: str, folder: Path) -> None:
-    """Extract a stored release or a git revision into ``folder``. An empty ``version`` means the latest release."""
+    """Extract a release or a git revision into ``folder``. An empty ``version`` means the latest release."""
     folder.mkdir(parents=True, exist_ok=True)
-    releases = [path for path in list_release_archives() if version in {"", get_archive_version(path)}]
-    archive = releases[-1] if releases else folder / "baseline.tar"
-    if not releases:
-        subprocess.run(["git", "archive", "--output", archive, version], cwd=tools.ROOT, check=True)
+    version = version or LATEST_RELEASE
+    if version in RELEASED_COMMITS:
+        extract_release(version, folder)
+        return
+
+    archive = folder / "baseline.tar"
+    subprocess.run(["git", "archive", "--output", archive, version], cwd=tools.ROOT, check=True)
     subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
 
 

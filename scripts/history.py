@@ -2,7 +2,8 @@
 
     .venv/bin/python -m scripts.history    fail with the cause if the history lacks a release
 
-A ZIP file or a shallow clone has no history. A test is then skipped, so it must not read a release while it is imported.
+A ZIP file or a shallow clone has no history. A test that reads a release is then skipped, but a test module that
+reads one while it is imported would fail.
 """
 
 from __future__ import annotations

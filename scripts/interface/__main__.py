@@ -3,8 +3,8 @@
 The interface consists of names and values such as template parameters, stack outputs, the arguments of each
 subcommand, and the fields of the JSON that is printed or stored.
 
-    .venv/bin/python -m scripts.interface                              run the check
-    .venv/bin/python -m scripts.interface tests/releases/0.4.0.tar.gz  add this release's interface to promised.txt
+    .venv/bin/python -m scripts.interface           run the check
+    .venv/bin/python -m scripts.interface 0.20.0    add this release's interface to promised.txt
 
 Lines are never removed from promised.txt. To retire a name, append `` -> `` and its replacement to its line.
 """
@@ -16,6 +16,7 @@ import sys
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
+from scripts.history import read_release_files
 from scripts.interface import files
 from scripts.interface.names import (
     NO_CONDITIONS,
@@ -100,22 +101,19 @@ def list_new_interface_entries(known_names: Collection[str], release: files.File
             yield " if ".join([name, *sorted(conditions)])
 
 
-def main(archives: list[str]) -> str | None:
+def main(releases: list[str]) -> str | None:
     """Check that this checkout keeps the public interface of earlier releases. Return an error message or None.
 
-    First, the parameters, outputs and other public names found inside the release ``archives`` are appended to
-    promised.txt.
+    First, the parameters, outputs and other public names of the ``releases`` are appended to promised.txt.
     """
     text, checkout = PROMISED_FILE.read_text(encoding="utf-8"), files.read_checkout_files()
-    # An archive has only the main module of the playground, which cannot be imported without the others.
-    playground = {path: source for path, source in checkout.items() if path.startswith("playground/")}
-    for archive in map(Path, archives):
+    for version in releases:
         known_names = {line.partition(" -> ")[0].partition(" if ")[0] for line in text.splitlines()}
-        release = files.read_archive_files(archive)
+        release = read_release_files(version)
         lines = [
-            f"\n# {files.get_archive_version(archive)}",
+            f"\n# {version}",
             *list_new_interface_entries(known_names, release),
-            *(name for name in extract_code_names(playground | dict(release)) if name not in known_names),
+            *(name for name in extract_code_names(release) if name not in known_names),
         ]
         text += "\n".join([*lines, ""])
         PROMISED_FILE.write_text(text, encoding="utf-8")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 import yaml
@@ -20,7 +19,7 @@ from etcd_resize_cli.repair.stack.missing_resources import recreate_resources, r
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
 from etcd_resize_cli.subcommands.unavailable_advice import MARK
 from etcd_resize_cli.terminal.console import create_console
-from scripts.interface.files import get_archive_version, list_release_archives
+from scripts.history import LATEST_RELEASE, list_releases
 from tests.support.account import stack_kinds
 from tests.support.account.advice import find_advice
 from tests.support.account.fake_account import FakeAccount
@@ -222,24 +221,19 @@ def test_each_subcommand_works_on_a_failed_stack_or_names_the_way_out(
             assert status != "DELETE_FAILED" or "deploy" not in advised, (line, terminal.output)
 
 
-ARCHIVES = list_release_archives()
 RELEASES = [
-    pytest.param(
-        archive,
-        id=get_archive_version(archive),
-        marks=() if archive == ARCHIVES[0] else pytest.mark.long,
-    )
-    for archive in ARCHIVES
+    pytest.param(release, marks=() if release in {"0.2.0", LATEST_RELEASE} else pytest.mark.long)
+    for release in list_releases(since="0.2.0")
 ]
-"""The stored releases. The oldest differs most from today's template, so the others are variants."""
+"""The releases. Those between the oldest and the newest are variants."""
 
 
-@pytest.mark.parametrize("archive", RELEASES)
-def test_each_subcommand_works_on_an_earlier_release_or_refuses_without_a_change(archive: Path) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_each_subcommand_works_on_an_earlier_release_or_refuses_without_a_change(release: str) -> None:
     for line in STACK_LINES:
         if line in UNSIMULATED_LINES or "--zone" in line:  # The simulated stack cannot change its subnets.
             continue
-        cluster = stack_kinds.create_released_stack(archive)
+        cluster = stack_kinds.create_released_stack(release)
 
         terminal = run(cluster.account, line)
 
@@ -249,9 +243,9 @@ def test_each_subcommand_works_on_an_earlier_release_or_refuses_without_a_change
 
 
 @pytest.mark.parametrize("line", ["deploy --yes", "deploy --yes ClusterSize=1", "resize 1 --yes"])
-@pytest.mark.parametrize("archive", RELEASES)
-def test_upgrade_and_shrink_of_an_earlier_release_are_not_refused(archive: Path, line: str) -> None:
-    cluster = stack_kinds.create_released_stack(archive, size=2)
+@pytest.mark.parametrize("release", list_releases(since="0.19.0"))
+def test_upgrade_and_shrink_of_an_earlier_release_are_not_refused(release: str, line: str) -> None:
+    cluster = stack_kinds.create_released_stack(release, size=2)
     stack_kinds.add_declared_resources(cluster.stack)
 
     terminal = run(cluster.account, line)

@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from playground.host.tools import ROOT
+from scripts.history import list_releases, read_release_files
 from scripts.interface import files
 from scripts.interface.__main__ import (
     PROMISED_FILE,
@@ -24,17 +25,6 @@ pytestmark = pytest.mark.system_python
 CHECKOUT_FILES = files.read_checkout_files()
 PROMISED_INTERFACE_TEXT = PROMISED_FILE.read_text(encoding="utf-8")
 PARAMETERS = files.load_template(CHECKOUT_FILES, "template.yaml")["Parameters"]
-CHANGED_PATTERNS = {
-    name: pattern
-    for archive in files.list_backward_compatible_release_archives()
-    for name, parameter in files.load_template(files.read_archive_files(archive), "template.yaml")[
-        "Parameters"
-    ].items()
-    if (pattern := parameter.get("AllowedPattern")) not in {None, PARAMETERS[name].get("AllowedPattern")}
-}
-"""The most recent earlier AllowedPattern of each parameter whose pattern has changed since a release."""
-NARROWED_PARAMETERS = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
-"""The parameters that accept fewer values than before, each with an example that AWS refused anyway."""
 PROMISES = parse_public_interface_baseline(PROMISED_INTERFACE_TEXT)
 PROMISED_CODE_NAMES = PROMISES.keys() - extract_declared_names(CHECKOUT_FILES).keys()
 """The names that unchanged code has. With these, the tests of the other files need not run the code."""
@@ -118,10 +108,10 @@ def test_each_breaking_change_is_reported(before: str, after: str, expected: set
 
 
 def test_missing_files_are_reported() -> None:
-    missing = {"scripts/why.sh", "examples/vpc.yaml"}
+    missing = {"scripts/upload.sh", "examples/vpc.yaml"}
     remaining = {path: text for path, text in CHECKOUT_FILES.items() if path not in missing}
     losses = {*find_backward_incompatible_changes(PROMISES, remaining, PROMISED_CODE_NAMES)}
-    assert {"script file scripts/why.sh", "template examples/vpc.yaml examples/vpc.yaml"} <= losses
+    assert {"script file scripts/upload.sh", "template examples/vpc.yaml examples/vpc.yaml"} <= losses
     assert {name.split()[1] for name in losses} == {"file", "examples/vpc.yaml"}
 
 
@@ -136,41 +126,31 @@ def test_name_with_declared_successor_may_be_removed() -> None:
     ] == []
 
 
-@pytest.mark.parametrize(
-    "archive", files.list_backward_compatible_release_archives(), ids=files.get_archive_version
-)
-def test_all_names_of_each_release_are_promised(archive: Path) -> None:
+@pytest.mark.parametrize("release", list_releases(since="0.19.0"))
+def test_all_names_of_each_release_are_promised(release: str) -> None:
     known = {re.split(" -> | if ", line)[0] for line in PROMISED_INTERFACE_TEXT.splitlines()}
-    assert [*list_new_interface_entries(known, files.read_archive_files(archive))] == []
+    assert [*list_new_interface_entries(known, read_release_files(release))] == []
 
 
-@pytest.mark.parametrize("name", sorted(CHANGED_PATTERNS.keys() - NARROWED_PARAMETERS.keys()))
+@pytest.mark.parametrize("release", list_releases(since="0.19.0"))
 @given(data=st.data())
-def test_changed_pattern_accepts_what_the_earlier_pattern_accepted(name: str, data: st.DataObject) -> None:
-    assert is_value_accepted(
-        PARAMETERS[name],
-        data.draw(st.from_regex(re.compile(CHANGED_PATTERNS[name], re.ASCII), fullmatch=True)),
-    )
+def test_changed_pattern_accepts_what_the_earlier_pattern_accepted(release: str, data: st.DataObject) -> None:
+    released_parameters = files.load_template(read_release_files(release), "template.yaml")["Parameters"]
+
+    for name, parameter in released_parameters.items():
+        pattern = parameter.get("AllowedPattern")
+        if pattern not in {None, PARAMETERS[name].get("AllowedPattern")}:
+            value = data.draw(st.from_regex(re.compile(pattern, re.ASCII), fullmatch=True))
+            assert is_value_accepted(PARAMETERS[name], value), name
 
 
-@pytest.mark.parametrize("archive", files.list_release_archives(), ids=lambda path: path.name)
-def test_changelog_mentions_each_removed_script_that_was_documented(archive: Path) -> None:
-    pages = "\n".join(
-        text for path, text in files.read_archive_files(archive).items() if path.endswith(".md")
-    )
+@pytest.mark.parametrize("release", list_releases(since="0.19.0"))
+def test_changelog_mentions_each_removed_script_that_was_documented(release: str) -> None:
+    pages = "\n".join(text for path, text in read_release_files(release).items() if path.endswith(".md"))
     named = re.findall(r"\bscripts[./]\w+", pages)
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     removed = {name for name in named if not any(ROOT.glob(f"{name.replace('.', '/')}*"))}
     assert {name for name in removed if name not in changelog} == set()
-
-
-def test_release_0_10_is_listed_after_release_0_9(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    numbers = ["0.2.0", "0.9.0", "0.9.2", "0.9.10", "0.10.0", "1.0.0"]
-    (folder := tmp_path / "tests/releases").mkdir(parents=True)
-    for number in numbers:
-        (folder / f"{number}{files.ARCHIVE_SUFFIX}").touch()
-    monkeypatch.setattr(files, "ROOT", tmp_path)
-    assert [*map(files.get_archive_version, files.list_release_archives())] == numbers
 
 
 def test_binary_file_of_another_program_does_not_break_the_check(

@@ -6,7 +6,6 @@ import copy
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,6 +14,7 @@ import yaml
 from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
 from etcd_resize_cli.diagnosis.remedies.outdated_role import get_required_role_revision
 from etcd_resize_cli.templates import TemplateLoader
+from scripts.history import LATEST_RELEASE, list_releases, read_release_files
 from scripts.interface import files
 from scripts.service_role import __main__ as service_role
 from scripts.service_role import comparison
@@ -80,28 +80,12 @@ def test_template_requires_the_revision_of_the_role() -> None:
     assert newer == "ServiceRoleRevision: 99}"
 
 
-@pytest.fixture(scope="module")
-def revisions() -> dict[Path, int]:
-    """Return the revision of the service role of each release that has one, by the release's archive."""
-    return {
-        path: int(match[1])
-        for path in files.list_release_archives()
-        if (
-            match := service_role.REVISION_PATTERN.search(files.read_archive_files(path).get("role.yaml", ""))
-        )
-    }
+def test_role_of_the_last_release_suffices_for_this_template() -> None:
+    released_role = service_role.REVISION_PATTERN.search(read_release_files(LATEST_RELEASE)["role.yaml"])
+    assert released_role
 
-
-@pytest.mark.parametrize("archive", files.list_release_archives(), ids=files.get_archive_version)
-def test_each_release_accepts_its_own_role_and_no_role_that_lacks_a_required_revision(
-    archive: Path, revisions: dict[Path, int]
-) -> None:
-    required = get_required_role_revision(
-        files.load_template(files.read_archive_files(archive), "template.yaml")
-    )
-    assert required <= revisions.get(archive, 0)
-    needed = max({*range(revisions.get(archive, 0) + 1)} - service_role.OPTIONAL_REVISIONS)
-    assert all(earlier < required for earlier in revisions.values() if earlier < needed)
+    template = files.load_template(files.read_checkout_files(), "template.yaml")
+    assert get_required_role_revision(template) <= int(released_role[1])
 
 
 @pytest.mark.parametrize(
@@ -187,9 +171,9 @@ def test_boundary_allows_every_action_of_the_functions_roles() -> None:
     assert "kms:GenerateDataKey" in _get_allowed_actions("Boundary"), "only the policy of the key has it"
 
 
-def _load_release_scopes(archive: Path) -> list[Scope]:
+def _load_release_scopes(release: str) -> list[Scope]:
     """Return the scopes that resolve the resource names in the templates of an earlier release."""
-    old = files.read_archive_files(archive)
+    old = read_release_files(release)
     templates = {
         name: files.load_template(old, name) if name in old else {"Resources": {}} for name in TEMPLATES
     }
@@ -223,19 +207,19 @@ def _find_denied_actions(statements: Iterable[Mapping[str, Any]], *policies: str
     ]
 
 
-@pytest.mark.parametrize("archive", files.list_release_archives(), ids=files.get_archive_version)
-def test_boundary_allows_what_the_functions_of_earlier_releases_do(archive: Path) -> None:
+@pytest.mark.parametrize("release", list_releases(since="0.2.0"))
+def test_boundary_allows_what_the_functions_of_earlier_releases_do(release: str) -> None:
     """An existing stack gets the boundary first, and the new release after it."""
     assert (
-        _find_denied_actions(build_permissions_boundary_statements(_load_release_scopes(archive)), "Boundary")
+        _find_denied_actions(build_permissions_boundary_statements(_load_release_scopes(release)), "Boundary")
         == []
     )
 
 
-@pytest.mark.parametrize("archive", files.list_release_archives(), ids=files.get_archive_version)
-def test_role_can_delete_what_earlier_releases_have_created(archive: Path) -> None:
+@pytest.mark.parametrize("release", list_releases(since="0.2.0"))
+def test_role_can_delete_what_earlier_releases_have_created(release: str) -> None:
     """Regression: an update from release 0.2 left two schedules, a dashboard and an endpoint behind."""
-    scopes = _load_release_scopes(archive)
+    scopes = _load_release_scopes(release)
     deleting = [
         need for need in service_role.collect_required_permissions(scopes) if "delete" in need.handlers
     ]

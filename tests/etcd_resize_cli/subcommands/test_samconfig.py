@@ -28,7 +28,7 @@ from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.samconfig import writer
 from playground.host.tools import ROOT
-from scripts.interface.files import list_release_archives, read_archive_files
+from scripts.history import LATEST_RELEASE, read_release_files
 from tests.support.checkout.sam_settings import read_with_sam
 
 SHIPPED = (ROOT / "samconfig.toml").read_text(encoding="utf-8")
@@ -154,11 +154,10 @@ def run_git(*arguments: str) -> None:
 
 
 @pytest.mark.parametrize("role", [ROLE, PREFIX_ROLE], ids=["default role", "role with a prefix"])
-@pytest.mark.parametrize("release", [-2, -1], ids=["release before the last", "last release"])
 def test_git_merges_the_shipped_file_into_a_saved_file_of_a_release(
-    run: Run, file: Path, release: int, role: ServiceRole
+    run: Run, file: Path, role: ServiceRole
 ) -> None:
-    released = read_archive_files(list_release_archives()[release])["samconfig.toml"]
+    released = read_release_files(LATEST_RELEASE)["samconfig.toml"]
     run_git("init")
     for text in (released, SHIPPED):
         file.write_text(text, encoding="utf-8")

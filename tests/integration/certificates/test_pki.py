@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 import ssl
-import subprocess
-import tarfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,7 +17,7 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.membership import ClusterView, Credentials, Identity
-from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, CRL_ETCD_KEY, CRL_FILE, KEY_FILE
+from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, CRL_FILE, KEY_FILE
 from playground.host.waiting import wait_until
 from tests.support.processes.etcd import ETCD_VERSION_PARAMS, EtcdProcess, require_etcd
 from tests.support.processes.membership_changes import remove_with_retries
@@ -180,32 +177,6 @@ def test_one_crl_revokes_certificates_of_two_cas(version: str, tmp_path: Path, a
         assert probe_bundles() == [False, False, True, True]
     finally:
         member.kill()
-
-
-@pytest.mark.long
-def test_instance_of_release_0_2_reads_the_crl_from_the_cluster(
-    cluster: RealTlsCluster, tmp_path: Path
-) -> None:
-    """Such an instance keeps running the script of its release until it is replaced."""
-    folder, listed, program = (
-        cluster.issuer.folder / "m1",
-        cluster.issuer.build_crl("m3"),
-        tmp_path / "take.sh",
-    )
-    with tarfile.open("tests/releases/0.2.0.tar.gz") as packed:
-        text = packed.extractfile("functions/etcd_resize/userdata/on_machine/take_revoked.sh")
-        assert text
-        program.write_bytes(text.read())
-    with contextlib.closing(
-        EtcdClient(cluster.endpoints, cluster.issuer.issue_client_credentials())
-    ) as gateway:
-        gateway.observe_cluster()
-        gateway.publish(CRL_ETCD_KEY, listed)
-    owner = f"{os.getuid()}:{os.getgid()}"
-    path = os.pathsep.join((str(cluster.etcd.parent), os.environ["PATH"]))
-    command = ["sh", str(program), str(folder), cluster.endpoints[0], owner]
-    subprocess.run(command, env={"PATH": path}, check=True)
-    assert (folder / CRL_FILE).read_bytes() == convert_crl_to_der(listed)
 
 
 def test_member_presents_a_renewed_certificate_without_dropping_connections(

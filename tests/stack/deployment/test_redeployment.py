@@ -11,7 +11,7 @@ import pytest
 
 from etcd_resize.etcd.client import create_client
 from playground.client.local import Playground
-from playground.host.tools import ROOT, SUPPORTED_ETCD_VERSIONS
+from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_code_samples
@@ -29,7 +29,7 @@ OPTIONS = "max-txn-ops=1024 metrics=extensive"
 
 @pytest.fixture(scope="module")
 def release(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> BuiltRelease:
-    return build_release(ROOT / "tests/releases/0.8.0.tar.gz", playground, tmp_path_factory.mktemp("release"))
+    return build_release("0.8.0", playground, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture

@@ -14,7 +14,6 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.client.account import DeploymentResult
 from playground.client.local import Playground
-from playground.host.tools import ROOT
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
@@ -37,9 +36,7 @@ SAVE_WITH_KEY = (
 
 @pytest.fixture(scope="module")
 def release(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> BuiltRelease:
-    return build_release(
-        ROOT / "tests/releases/0.12.0.tar.gz", playground, tmp_path_factory.mktemp("release")
-    )
+    return build_release("0.12.0", playground, tmp_path_factory.mktemp("release"))
 
 
 def upload_ca(shell: DocShell, world: World, save_command: str) -> None:

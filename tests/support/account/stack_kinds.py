@@ -5,12 +5,11 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 from etcd_resize_cli.cloud.cloudformation.stacks import parse_template_body
 from playground.host.tools import ROOT
-from scripts.interface.files import read_archive_files
+from scripts.history import read_release_files
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services.stacks import STACK_TYPE, ResourceRecord, StackRecord
 from tests.support.account.services.vpc import NETWORK_PARAMETERS
@@ -57,19 +56,19 @@ def create_failed_stack(status: str) -> SimulatedCluster:
 
 
 @cache
-def read_released_template(archive: Path) -> dict[str, Any]:
+def read_released_template(release: str) -> dict[str, Any]:
     """Return the template.yaml of a release."""
-    return parse_template_body(read_archive_files(archive)["template.yaml"])
+    return parse_template_body(read_release_files(release)["template.yaml"])
 
 
-def create_released_stack(archive: Path, size: int = 1) -> SimulatedCluster:
+def create_released_stack(release: str, size: int = 1) -> SimulatedCluster:
     """Return a running cluster with the template, the parameters and the outputs of a release.
 
     Its functions are those of today.
     """
     cluster = SimulatedCluster(create_stack(size))
     cluster.account.refresh_service("cloudformation")
-    template = read_released_template(archive)
+    template = read_released_template(release)
 
     stack = cluster.stack
     stack.template = template

@@ -1,10 +1,9 @@
-"""Build the earlier releases in ``tests/releases``, so that the playground can run them."""
+"""Build earlier releases from git's history, so that the playground can run them."""
 
 from __future__ import annotations
 
 import shlex
 import shutil
-import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,14 +11,13 @@ from pathlib import Path
 from etcd_resize.model.formats.versions import parse_release_number
 from playground.client.local import Playground
 from scripts import prepack
-from scripts.interface import files
+from scripts.history import extract_release
 from scripts.release import (
     ARCHIVE_PREFIXES,
     TEMPLATE_NAMES,
     WHEEL_CHECKSUM_FILE,
     WHEEL_RELEASE_FOLDER,
     hash_files,
-    read_version,
     replace_local_paths_with_s3_urls,
     zip_folder,
 )
@@ -40,14 +38,10 @@ class BuiltRelease:
         return parse_release_number(self.number)
 
 
-def build_release(archive: Path, playground: Playground, folder: Path) -> BuiltRelease:
-    """Unpack a release into ``folder``, and build it with sam."""
-    number = files.get_archive_version(archive)
-    # Use tar, because Python 3.12 wants the argument `filter` for extractall, and Debian 12's Python 3.11.2 lacks it.
-    subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
+def build_release(number: str, playground: Playground, folder: Path) -> BuiltRelease:
+    """Extract a release into ``folder``, and build it with sam."""
+    extract_release(number, folder)
     template, build = str(folder / "template.yaml"), folder / "build"
-    if number == read_version():
-        _lower_release_number(folder / "template.yaml", number)
     playground.run_command(
         "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
     )
@@ -78,18 +72,3 @@ def install_released_command(release: BuiltRelease, folder: Path) -> str:
     return shlex.join(
         ["env", f"PYTHONPATH={folder}:{release.folder}/functions", sys.executable, "-P", "-c", start]
     )
-
-
-def _lower_release_number(template: Path, number: str) -> None:
-    """Give a release's template a number just below its own, such as 0.8.9999 for 0.9.0.
-
-    The checkout keeps the number of the last release until the next one is made. With equal numbers, an update to the
-    checkout would leave the resource ``Settings`` unchanged, whereas every real update to a new release changes it.
-    """
-    major, minor, patch = parse_release_number(number)
-    lower = (
-        (major, minor, patch - 1) if patch else (major, minor - 1, 9999) if minor else (major - 1, 9999, 9999)
-    )
-    text, original = template.read_text(encoding="utf-8"), f" Release: {number}"
-    assert text.count(original) == 1
-    template.write_text(text.replace(original, f" Release: {'.'.join(map(str, lower))}"), encoding="utf-8")

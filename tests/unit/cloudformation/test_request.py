@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -26,6 +25,7 @@ from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import StoredSettings
+from scripts.history import list_releases, read_release_files
 from scripts.interface import files
 from tests.support.fakes.builders import events
 from tests.support.fakes.builders.events import build_cluster_properties, build_event, build_member_properties
@@ -198,16 +198,14 @@ def test_unknown_resource_or_request_type_is_refused() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    "archive", files.list_backward_compatible_release_archives(), ids=files.get_archive_version
-)
-def test_properties_of_earlier_release_are_sufficient(archive: Path) -> None:
+@pytest.mark.parametrize("version", list_releases(since="0.3.0"))
+def test_properties_of_earlier_release_are_sufficient(version: str) -> None:
     """Users have templates with only these properties, so a new property needs a default in ``PROPERTY_DEFAULTS``."""
-    release = files.read_archive_files(archive)
+    release = read_release_files(version)
     named = {
         (resource["Type"], tuple(resource["Properties"].keys() - {"ServiceToken", "ServiceTimeout"}))
         for path in release
-        if path.endswith(".yaml")
+        if path.endswith(".yaml") and not path.startswith("scripts/")
         for resource in files.load_template(release, path)["Resources"].values()
         if resource["Type"] in {SETTINGS_RESOURCE_TYPE, MEMBER_RESOURCE_TYPE, CLUSTER_RESOURCE_TYPE}
     }

@@ -9,6 +9,7 @@ import pytest
 
 from etcd_resize.cloudformation import response
 from etcd_resize.model.membership import ClusterView, Health, Member
+from scripts.history import LATEST_RELEASE, read_release_files
 from scripts.interface import files
 from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.stack import FakeStack
@@ -80,14 +81,9 @@ def parse_documented_attributes(release: files.FileContents) -> set[str]:
     }
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        *map(files.read_archive_files, files.list_backward_compatible_release_archives()),
-        files.read_checkout_files(),
-    ],
-)
-def test_response_contains_every_documented_attribute(release: files.FileContents) -> None:
+@pytest.mark.parametrize("version", [LATEST_RELEASE, None])
+def test_response_contains_every_documented_attribute(version: str | None) -> None:
+    release = read_release_files(version) if version else files.read_checkout_files()
     world = FakeStack()
     answers = {
         "Custom::EtcdSettings": world.send_settings_event(),

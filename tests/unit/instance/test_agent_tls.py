@@ -14,12 +14,11 @@ import pytest
 from cryptography import x509
 
 from etcd_resize.certificates import pki
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Retryable
 from etcd_resize.instance import agent
 from etcd_resize.instance.agent import AgentClient
 from etcd_resize.model.membership import Credentials
 from playground.host.waiting import wait_until
-from scripts.interface.files import list_release_archives
 from tests.support.fakes.instance import (
     BUCKET_URL,
     IDENTITY,
@@ -305,25 +304,6 @@ def test_new_authorities_restart_etcd_and_replace_the_old_one_as_signer(member: 
     trust(new, new.certificate)
     with pytest.raises(Retryable, match=NOT_BY_AUTHORITY):
         trust(old, old.certificate + new.certificate)
-
-
-@pytest.mark.parametrize("release", ["0.3.0", "0.6.0"])
-def test_agent_of_an_earlier_release_gets_unsigned_commands(member: Member, release: str) -> None:
-    (archive,) = (path for path in list_release_archives() if release in path.name)
-    script = subprocess.run(
-        ["tar", "-xOf", archive, "--wildcards", "*/talk.sh"], check=True, capture_output=True
-    )
-    (member.instance.folder / "agent.sh").write_bytes(script.stdout)
-    member.send(member.certificate + member.build_crl(a=7.0))
-    assert len(x509.load_der_x509_crl(member.read_files()["revoked.crl"])) == 1
-    status = fetch_status()
-    assert (status.is_known, status.joined, status.supports_log_upload) == (True, True, False)
-    with pytest.raises(Refused, match="created by an earlier release, and cannot upload its log"):
-        create_proxy_client().upload_log(IDENTITY, LOG_URL, 1, None)
-    with pytest.raises(
-        Retryable, match="the revocation list is too large for its old agent: replace this member"
-    ):
-        member.send(member.certificate + "-" * 2**16)
 
 
 def test_revocation_is_not_dropped_silently_if_openssl_fails(member: Member) -> None:

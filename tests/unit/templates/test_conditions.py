@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from playground.host.tools import ROOT
+from scripts.history import read_release_files
 from scripts.interface import files
 from tests.support.checkout.templates import load_template
 
@@ -115,5 +116,5 @@ def test_no_reference_points_to_an_absent_resource(path: Path) -> None:
     [("member.yaml", {"GreenInterface"}), ("template.yaml", {"PackagesX8664", "CertificatesX8664"})],
 )
 def test_unresolved_references_of_release_0_18_are_found(name: str, expected: set[str]) -> None:
-    released_files = files.read_archive_files(ROOT / "tests/releases/0.18.0.tar.gz")
+    released_files = read_release_files("0.18.0")
     assert find_unresolved_references(files.load_template(released_files, name)) == expected

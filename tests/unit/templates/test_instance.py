@@ -14,9 +14,9 @@ import pytest
 
 from etcd_resize_cli.templates import TemplateEvaluator
 from playground.host.tools import ROOT
+from scripts.history import LATEST_RELEASE, read_release_files
 from scripts.interface import files
 
-RELEASED_TEXT = files.read_archive_files(files.list_release_archives()[-1])["member.yaml"]
 PROPERTIES_UPDATED_IN_PLACE = {
     "AWS::EC2::Instance": {
         *(
@@ -32,6 +32,10 @@ PROPERTIES_UPDATED_IN_PLACE = {
     "AWS::EC2::NetworkInterface": {"Description", "GroupSet", "SourceDestCheck", "Tags"},
 }
 """The properties that CloudFormation changes without an interruption. All others are frozen."""
+
+
+def read_released_template() -> str:
+    return read_release_files(LATEST_RELEASE)["member.yaml"]
 
 
 def extract_frozen_parts(text: str) -> dict[str, Any]:
@@ -56,9 +60,10 @@ def tabulate_condition(template: Mapping[str, Any], name: str) -> list[bool]:
 
 def find_unsafe_changes(text: str) -> set[str]:
     """Return the frozen parts that differ from the last release, and the attributes that its members lack."""
-    old, new = extract_frozen_parts(RELEASED_TEXT), extract_frozen_parts(text)
+    released_text = read_released_template()
+    old, new = extract_frozen_parts(released_text), extract_frozen_parts(text)
     old_attributes, new_attributes = (
-        {*re.findall(r"\bMember\.\w+", source)} for source in (RELEASED_TEXT, text)
+        {*re.findall(r"\bMember\.\w+", source)} for source in (released_text, text)
     )
     return {name for name in {*old, *new} if old.get(name) != new.get(name)} | (
         new_attributes - old_attributes
@@ -85,5 +90,6 @@ def test_update_from_the_last_release_leaves_the_instances_running() -> None:
     ],
 )  # fmt: skip
 def test_only_unsafe_changes_are_reported(before: str, after: str, expected: set[str]) -> None:
-    assert before in RELEASED_TEXT
-    assert find_unsafe_changes(RELEASED_TEXT.replace(before, after)) == expected
+    released_text = read_released_template()
+    assert before in released_text
+    assert find_unsafe_changes(released_text.replace(before, after)) == expected

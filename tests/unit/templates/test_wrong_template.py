@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from playground.host.tools import ROOT
+from scripts.history import list_releases, read_release_files
 from scripts.interface import files
 from tests.support.checkout.templates import load_template
 
@@ -26,10 +27,7 @@ def collect_resource_types(template: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-EARLIER_RELEASES = {
-    path.name: collect_resource_types(files.load_template(files.read_archive_files(path), "template.yaml"))
-    for path in files.list_release_archives()
-}
+EARLIER_RELEASES = list_releases(since="0.2.0")
 EXAMPLES = {
     path.stem: collect_resource_types(load_template(path))
     for path in sorted((ROOT / "examples").glob("*.yaml"))
@@ -37,7 +35,8 @@ EXAMPLES = {
 PROJECT = {
     name: collect_resource_types(load_template(ROOT / f"{name}.yaml")) for name in ("template", "network")
 }
-STACKS = EARLIER_RELEASES | EXAMPLES | PROJECT
+CHECKOUT_STACKS = EXAMPLES | PROJECT
+STACKS = [*EARLIER_RELEASES, *CHECKOUT_STACKS]
 TEMPLATE_PAIRS = [
     *((old, new) for old in STACKS for new in EXAMPLES if old != new),
     *((old, "template") for old in [*EXAMPLES, "network"]),
@@ -45,9 +44,16 @@ TEMPLATE_PAIRS = [
 ]
 
 
+def read_resource_types(stack: str) -> dict[str, str]:
+    """Return the resource types of one of ``STACKS``."""
+    if stack in CHECKOUT_STACKS:
+        return CHECKOUT_STACKS[stack]
+    return collect_resource_types(files.load_template(read_release_files(stack), "template.yaml"))
+
+
 @pytest.mark.parametrize(("old", "new"), TEMPLATE_PAIRS)
 def test_no_template_deletes_the_cluster_of_another_one(old: str, new: str) -> None:
-    before, after = STACKS[old], STACKS[new]
+    before, after = read_resource_types(old), read_resource_types(new)
     changed = [name for name in before.keys() & after.keys() if before[name] != after[name]]
     same_cluster = before.get("Etcd") == after.get("Etcd") == NESTED_STACK_TYPE
     assert changed or same_cluster, "CloudFormation refuses only to change the type of a resource"
@@ -56,7 +62,8 @@ def test_no_template_deletes_the_cluster_of_another_one(old: str, new: str) -> N
 @pytest.mark.parametrize("old", ["template", *EARLIER_RELEASES])
 def test_trial_host_cannot_replace_a_cluster(old: str) -> None:
     host = collect_resource_types(load_template(ROOT / "examples/clients/trial-host.yaml"))
-    assert any(host[name] != STACKS[old][name] for name in host.keys() & STACKS[old].keys())
+    before = read_resource_types(old)
+    assert any(host[name] != before[name] for name in host.keys() & before.keys())
 
 
 @pytest.mark.parametrize(

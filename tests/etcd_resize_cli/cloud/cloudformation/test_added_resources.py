@@ -17,7 +17,7 @@ from etcd_resize_cli.cloud.cloudformation.added_resources import (
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, classify_template
 from etcd_resize_cli.cloud.cloudformation.stacks import parse_template_body
-from scripts.interface.files import get_archive_version, list_release_archives, read_archive_files
+from scripts.history import list_releases, read_release_files
 from scripts.release import read_version
 from tests.support.checkout.sam_transform import transform_templates
 
@@ -26,11 +26,11 @@ TEMPLATE_NAMES = ("template.yaml", *NESTED_TEMPLATE_PATTERNS, "role.yaml", "pref
 
 @cache
 def read_released_templates() -> list[tuple[str, str, dict[str, Any]]]:
-    """Return the release, the name and the content of each template of each release, the oldest first."""
+    """Return the release, the name and the content of each template of each release since 0.19."""
     return [
-        (get_archive_version(archive), name, parse_template_body(text))
-        for archive in list_release_archives()
-        for name, text in read_archive_files(archive).items()
+        (release, name, parse_template_body(text))
+        for release in list_releases(since="0.19.0")
+        for name, text in read_release_files(release).items()
         if name in TEMPLATE_NAMES
     ]
 

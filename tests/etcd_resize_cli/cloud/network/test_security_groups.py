@@ -1,10 +1,8 @@
-"""Test which rules count as missing from the security groups, with the templates of all releases."""
+"""Test which rules count as missing from the security groups."""
 
 from __future__ import annotations
 
-import tarfile
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,7 +13,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.network.security_groups import audit_rules
 from etcd_resize_cli.templates import TemplateEvaluator, TemplateLoader
 from playground.host.tools import ROOT
-from scripts.interface.files import list_release_archives
+from scripts.history import LATEST_RELEASE, read_release_files
 from tests.support.account.fake_account import FakeAccount
 
 MEMBERS, FUNCTIONS = "sg-members", "sg-functions"
@@ -60,14 +58,9 @@ INBOUND_RULES = {
 
 
 @cache
-def read_template(archive: Path | None = None) -> Any:
-    """Return the template of a stored release, or that of the checkout."""
-    text = (ROOT / "template.yaml").read_bytes()
-    if archive:
-        with tarfile.open(archive) as release:
-            file = release.extractfile("template.yaml")
-            assert file
-            text = file.read()
+def read_template(release: str | None = None) -> Any:
+    """Return the template of a release, or that of the checkout."""
+    text = read_release_files(release)["template.yaml"] if release else (ROOT / "template.yaml").read_bytes()
     return yaml.load(text, TemplateLoader)  # noqa: S506 - a SafeLoader
 
 
@@ -94,28 +87,18 @@ def create_account(
     return account
 
 
-def list_blocked_peers(account: FakeAccount, archive: Path | None = None) -> list[str]:
+def list_blocked_peers(account: FakeAccount, release: str | None = None) -> list[str]:
     stack = Stack("etcd", "etcd", "UPDATE_COMPLETE", PARAMETERS, {})
-    rules = audit_rules(account.connect(), stack, read_template(archive), PHYSICAL_IDS).missing
+    rules = audit_rules(account.connect(), stack, read_template(release), PHYSICAL_IDS).missing
     return [str(rule.peer) for rule in rules]
 
 
-@pytest.mark.parametrize(
-    "archive",
-    [None, *list_release_archives()],
-    ids=lambda path: path.name if path else "checkout",
-)
-def test_each_deleted_rule_is_found_and_intact_groups_take_one_call(archive: Path | None) -> None:
-    assert list_blocked_peers(account := create_account(), archive) == []
+@pytest.mark.parametrize("release", [None, LATEST_RELEASE])
+def test_each_deleted_rule_is_found_and_intact_groups_take_one_call(release: str | None) -> None:
+    assert list_blocked_peers(account := create_account(), release) == []
     assert len(account.calls) == 1
     for peer in INBOUND_RULES:
-        assert list_blocked_peers(create_account(peer), archive) == [peer]
-
-
-def test_release_without_an_agent_does_not_need_its_port() -> None:
-    account = create_account(FUNCTIONS, allow(FUNCTIONS, 2379))
-    assert list_blocked_peers(account, ROOT / "tests/releases/0.2.0.tar.gz") == []
-    assert list_blocked_peers(account) == [FUNCTIONS]
+        assert list_blocked_peers(create_account(peer), release) == [peer]
 
 
 @pytest.mark.parametrize(

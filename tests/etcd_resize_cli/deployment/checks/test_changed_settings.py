@@ -12,9 +12,8 @@ import pytest
 
 from etcd_resize.cloudformation.request import list_settings_problems
 from etcd_resize_cli import release_files
-from etcd_resize_cli.deployment.checks.changed_settings import FIRST_RELEASE_WITH_SAME_CHECKS
 from etcd_resize_cli.deployment.release_template import evaluate_settings_properties
-from playground.host.tools import ROOT
+from scripts.history import extract_release, list_releases
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
 from tests.support.account.simulated_cluster import SimulatedCluster
@@ -118,7 +117,7 @@ def test_unreadable_template_blocks_nothing() -> None:
     assert account.run("etcd-resize replace --all AutoCompactionRetention=1 --dry-run").exit_status == 0
 
 
-@pytest.mark.parametrize("release", [".".join(map(str, (*FIRST_RELEASE_WITH_SAME_CHECKS, 0))), "0.18.0"])
+@pytest.mark.parametrize("release", list_releases(since="0.19.0"))
 def test_released_functions_refuse_what_the_command_refuses(release: str, tmp_path: Path) -> None:
     defaults = evaluate_settings_properties(release_files.load_template(), "etcd", {})
     values = [
@@ -139,9 +138,7 @@ def test_released_functions_refuse_what_the_command_refuses(release: str, tmp_pa
     changes = [{name: value} for name in defaults for value in values]
     refused = [change for change in changes if list_settings_problems(defaults | change)]
 
-    subprocess.run(
-        ["tar", "xzf", ROOT / "tests" / "releases" / f"{release}.tar.gz", "-C", tmp_path], check=True
-    )
+    extract_release(release, tmp_path)
     accepted = subprocess.check_output(
         [sys.executable, "-c", PRINT_ACCEPTED_CHANGES],
         input=json.dumps([defaults, [{}, *refused]]).encode(),

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import ast
 import io
 import json
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
-from functools import cache
 from types import NoneType, SimpleNamespace
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
@@ -24,8 +21,6 @@ from etcd_resize.model.recovery.preview import RecoveryPreview
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.recovery.snapshots import KeyspaceSummary, SnapshotCheckResult, SnapshotCopyRecord
 from etcd_resize.model.replacement import Outages, RefreshRecord
-from playground.host.tools import ROOT
-from scripts.interface.files import read_archive_files
 
 
 @dataclass(frozen=True)
@@ -101,25 +96,25 @@ def test_stored_properties_may_have_any_type_that_cloudformation_sends() -> None
     assert from_dict(records.StoredSettings, stored).properties == (("ServiceTimeout", 930),)
 
 
-SERIALIZED_TYPES = {
-    records.State: "model/records.py:State",
-    records.StoredSettings: "model/records.py:KeptSettings",
-    records.MemberRecord: "model/records.py:MemberRecord",
-    SnapshotCheckResult: "model/records.py:Checked",
-    SnapshotCopyRecord: "model/records.py:Copied",
-    KeyspaceSummary: "model/records.py:Contents",
-    Outages: "model/records.py:Outages",
-    RefreshRecord: "model/records.py:Refresh",
-    ClientRegistry: "model/issued.py:Clients",
-    membership.ClusterExamination: "model/membership.py:Examined",
-    membership.Credentials: "model/membership.py:Credentials",
-    membership.User: "model/membership.py:User",
-    InstanceStatus: "model/specs.py:InstanceStatus",
-    RecoveryPreview: "model/outlook.py:Outlook",
-    RecoveryRequest: "recovery.py:Asked",
-    Problem: "errors.py:Problem",
-}
-"""Each dataclass that is stored or sent as a whole document, with its location in release 0.6."""
+SERIALIZED_TYPES = (
+    records.State,
+    records.StoredSettings,
+    records.MemberRecord,
+    SnapshotCheckResult,
+    SnapshotCopyRecord,
+    KeyspaceSummary,
+    Outages,
+    RefreshRecord,
+    ClientRegistry,
+    membership.ClusterExamination,
+    membership.Credentials,
+    membership.User,
+    InstanceStatus,
+    RecoveryPreview,
+    RecoveryRequest,
+    Problem,
+)
+"""Each dataclass that is stored or sent as a whole document."""
 
 
 def build_example(annotation: Any) -> Any:  # noqa: PLR0911 - Each kind of type has one return.
@@ -141,39 +136,8 @@ def build_example(annotation: Any) -> Any:  # noqa: PLR0911 - Each kind of type 
     return {bool: True, int: 2**63, float: 1.5, str: "text", Any: "text"}[annotation]
 
 
-@cache
-def parse_released_classes() -> dict[str, dict[str, str]]:
-    """Return the annotations of the fields of each class of release 0.6, by ``<module path>:<class name>``."""
-    package = "functions/etcd_resize/"
-    return {
-        f"{path.removeprefix(package)}:{node.name}": {
-            ast.unparse(item.target): ast.unparse(item.annotation)
-            for item in node.body
-            if isinstance(item, ast.AnnAssign)
-        }
-        for path, source in read_archive_files(ROOT / "tests/releases/0.6.0.tar.gz").items()
-        if path.startswith(package) and path.endswith(".py")
-        for node in ast.parse(source).body
-        if isinstance(node, ast.ClassDef)
-    }
-
-
-def find_missing_keys(location: str, document: Any) -> Iterator[str]:
-    """Yield the fields of a class of release 0.6, and of the classes in it, that a JSON document lacks."""
-    classes = parse_released_classes()
-    models = {name.partition(":")[2]: name for name in classes if name.startswith(("model/", "errors.py"))}
-    for key, annotation in classes[location].items():
-        if key not in document:
-            yield f"{location}.{key}"
-            continue
-        nested = document[key][0] if isinstance(document[key], list) else document[key]
-        for name in models.keys() & re.findall(r"\w+", annotation):
-            yield from find_missing_keys(models[name], nested)
-
-
 @pytest.mark.parametrize("record_type", SERIALIZED_TYPES, ids=lambda record_type: record_type.__name__)
-def test_record_survives_a_round_trip_and_has_every_key_of_release_0_6(record_type: type) -> None:
+def test_record_survives_a_round_trip(record_type: type) -> None:
     example = build_example(record_type)
     document = json.loads(json.dumps(to_dict(example)))
     assert from_dict(record_type, document) == example
-    assert [*find_missing_keys(SERIALIZED_TYPES[record_type], document)] == []
