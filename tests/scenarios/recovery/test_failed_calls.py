@@ -260,8 +260,6 @@ def test_failed_call_does_not_skip_the_staging_that_finds_a_damaged_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = create_stack(3)
-    for host in world.hosts.values():
-        host.enable_staging()
     errors = [False, True]
     fail_calls(monkeypatch, world.bucket, "presign_get", lambda _: errors and errors.pop())
     read_refusal(lambda world: restore(world, uri=world.take_snapshot(is_damaged=True)), world)

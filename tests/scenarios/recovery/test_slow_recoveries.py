@@ -79,8 +79,6 @@ def create_from_snapshot(durations: Durations, size: int) -> str:
 @each_profile
 def test_restore_stops_each_member_once(profile: str, size: int) -> None:
     world = create_slow_stack(size, PROFILES[profile])
-    for host in world.hosts.values():
-        host.enable_staging()
     restore(world)
     assert (count_steps(world, "rest"), count_steps(world, "begin")) == (size, 1)
     assert (len(world.etcd.running_voters), count_writes(world)) == (size, 1)
@@ -276,7 +274,6 @@ def test_repair_after_an_interrupted_restore_waits_until_the_old_cluster_serves_
 def test_members_serve_until_a_slow_staging_has_finished() -> None:
     world, stopped_at = create_slow_stack(1, replace(PROFILES["tiny"], unpack=60)), list[float]()
     host = get_host(world, 1)
-    host.enable_staging()
     world.call_after_change("rest etcd-1", lambda: stopped_at.append(world.clock.now))
     restore(world)
     assert host.has_used_staged_data

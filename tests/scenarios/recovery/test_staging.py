@@ -37,13 +37,6 @@ from tests.support.fakes.recovery.simulated_recovery import (
 DOWNLOAD_ERROR = "curl: (22) The requested URL returned error: 403"
 
 
-def create_staging_stack(size: int) -> SimulatedStack:
-    world = create_stack(size)
-    for host in world.hosts.values():
-        host.enable_staging()
-    return world
-
-
 def restore(world: SimulatedStack) -> LostMembers:
     """Restore the snapshot that has only the first write, and return the members that must be replaced."""
     return restore_without_replacements(world)
@@ -61,7 +54,7 @@ def assert_cluster_has_never_stopped(world: SimulatedStack) -> None:
 
 
 def test_follower_stages_the_data_before_the_stop_and_starts_the_cluster_after_it() -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     assert restore(world) == LostMembers()
     assert list_steps(world, "stage", "rest", "begin") == [
         *("stage etcd-2", "rest etcd-2", "rest etcd-3", "rest etcd-1", "begin etcd-2")
@@ -70,7 +63,7 @@ def test_follower_stages_the_data_before_the_stop_and_starts_the_cluster_after_i
 
 
 def test_single_member_stages_its_own_data() -> None:
-    world = create_staging_stack(1)
+    world = create_stack(1)
     restore(world)
     assert get_host(world, 1).has_used_staged_data
 
@@ -79,7 +72,7 @@ def test_single_member_stages_its_own_data() -> None:
 def test_leader_stops_after_its_followers_have_stopped_unless_its_agent_is_old(
     monkeypatch: pytest.MonkeyPatch, *, has_old_agent: bool
 ) -> None:
-    world, commands, send_command = create_staging_stack(3), list[str](), SimulatedStack.send_command
+    world, commands, send_command = create_stack(3), list[str](), SimulatedStack.send_command
     get_host(world, 1).staging = None if has_old_agent else StagingResult()
     sent_at: dict[str, float] = {}
 
@@ -104,7 +97,7 @@ def test_leader_stops_after_its_followers_have_stopped_unless_its_agent_is_old(
 
 
 def test_writes_during_the_staging_are_in_the_last_snapshot() -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     world.during_staging = world.write
     restore(world)
     (uploaded,) = (database for name, database in world.files.items() if name.endswith(".0"))
@@ -116,7 +109,7 @@ def test_old_cluster_resumes_if_its_data_cannot_be_verified(monkeypatch: pytest.
     def reject_upload(*_: object) -> str:
         raise Retryable("the checksum is wrong")
 
-    world = create_staging_stack(3)
+    world = create_stack(3)
     monkeypatch.setattr(world.bucket, "verify_and_store_snapshot", reject_upload)
     with pytest.raises(CommandError, match="the cluster is unchanged: cannot take the last snapshot"):
         restore(world)
@@ -125,7 +118,7 @@ def test_old_cluster_resumes_if_its_data_cannot_be_verified(monkeypatch: pytest.
 
 
 def test_patroni_cluster_that_appears_during_the_staging_prevents_the_stop() -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     world.during_staging = lambda: setattr(world.etcd, "patroni_prefixes", ("/service/orders/",))
     with pytest.raises(CommandError, match="another result for /service/orders/"):
         restore(world)
@@ -134,7 +127,7 @@ def test_patroni_cluster_that_appears_during_the_staging_prevents_the_stop() -> 
 
 def test_foreign_member_that_is_added_during_the_staging_prevents_the_stop() -> None:
     """The restore cannot stop that member, so it would keep running with the old data."""
-    world = create_staging_stack(3)
+    world = create_stack(3)
     foreign = Member(0xABC, "foreign", ("http://10.9.0.1:2380",), ("http://10.9.0.1:2379",))
     world.during_staging = lambda: world.etcd.members.append(foreign)
     with pytest.raises(CommandError, match=r"members outside this stack \(foreign"):
@@ -143,7 +136,7 @@ def test_foreign_member_that_is_added_during_the_staging_prevents_the_stop() -> 
 
 
 def test_leader_that_is_elected_during_the_staging_stops_last() -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     world.during_staging = lambda: setattr(world.etcd, "leader", world.etcd.members[2].id)
     restore(world)
     assert list_steps(world, "rest") == ["rest etcd-1", "rest etcd-2", "rest etcd-3"]
@@ -151,7 +144,7 @@ def test_leader_that_is_elected_during_the_staging_stops_last() -> None:
 
 def test_snapshot_that_is_prepared_differently_after_the_staging_replaces_the_staged_data() -> None:
     """The prepared file contains the live configuration of each Patroni cluster, which can change at any time."""
-    world = create_staging_stack(3)
+    world = create_stack(3)
     uri, files = world.bucket.snapshots[0].replace("/snapshots/", "/restore/"), world.bucket.restorations
     world.during_staging = lambda: files.update({uri: replace(files[uri], sha256="f" * 64)})
     restore(world)
@@ -161,7 +154,7 @@ def test_snapshot_that_is_prepared_differently_after_the_staging_replaces_the_st
 
 @pytest.mark.parametrize("written", [REVISION_ALLOWANCE, REVISION_ALLOWANCE + 1, 2 * REVISION_BUMP])
 def test_new_revisions_are_far_above_all_that_were_written_during_the_staging(written: int) -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     leader = get_host(world, 1)
     last_revision = leader.database.revision + written
     world.during_staging = lambda: setattr(
@@ -174,10 +167,12 @@ def test_new_revisions_are_far_above_all_that_were_written_during_the_staging(wr
 
 @pytest.mark.parametrize(("missing_bytes", "steps"), [(0, ["stage etcd-2"]), (1, [])])
 def test_staging_leaves_room_for_etcd(missing_bytes: int, steps: list[str]) -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     size = world.bucket.restorations[world.bucket.snapshots[0]].size
     for host in world.hosts.values():
-        host.free_bytes = 2 * size + world.state.members[0].quota + FREE_SPACE_MARGIN_BYTES - missing_bytes
+        host.machine.free_bytes = (
+            2 * size + world.state.members[0].quota + FREE_SPACE_MARGIN_BYTES - missing_bytes
+        )
     restore(world)
     assert (list_steps(world, "stage"), count_writes(world)) == (steps, 1)
 
@@ -194,7 +189,7 @@ OBSTACLES: dict[str, Callable[[SimulatedStack], object]] = {
 
 @pytest.mark.parametrize("obstacle", OBSTACLES)
 def test_restore_builds_the_data_after_the_stop_if_it_cannot_be_staged(obstacle: str) -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     OBSTACLES[obstacle](world)
     world.synchronize()
     restore(world)
@@ -210,7 +205,7 @@ def test_restore_builds_the_data_after_the_stop_if_it_cannot_be_staged(obstacle:
     ],
 )
 def test_another_member_starts_the_cluster_if_the_staging_instance_fails(outcome: StagingResult) -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     get_host(world, 2).staging_outcome = outcome
     assert restore(world) == LostMembers()
     assert list_steps(world, "stage", "begin") == ["stage etcd-2", "begin etcd-3"]
@@ -219,7 +214,7 @@ def test_another_member_starts_the_cluster_if_the_staging_instance_fails(outcome
 
 @pytest.mark.parametrize("comes_back", [False, True])
 def test_restore_continues_after_a_power_cut_during_the_staging(*, comes_back: bool) -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
 
     def cut_power() -> None:
         world.set_power(get_instance(world, 2), is_powered=False)
@@ -234,7 +229,7 @@ def test_restore_continues_after_a_power_cut_during_the_staging(*, comes_back: b
     ("problem", "attempts"), [(DAMAGED_DATA_OUTPUT, 1), (MEMORY_FAULT_OUTPUT, 3), (DOWNLOAD_ERROR, 3)]
 )
 def test_snapshot_that_no_member_can_restore_is_refused_before_the_stop(problem: str, attempts: int) -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     for host in world.hosts.values():
         host.staging_outcome = StagingResult(state=STAGING_FAILED, problem=problem)
     with pytest.raises(CommandError, match="the cluster is unchanged") as refusal:
@@ -245,7 +240,7 @@ def test_snapshot_that_no_member_can_restore_is_refused_before_the_stop(problem:
 
 
 def test_nothing_is_staged_while_an_earlier_recovery_is_unfinished() -> None:
-    world = create_staging_stack(1)
+    world = create_stack(1)
     interrupt_restore(world, JOINING)
     world.etcd.history.clear()
     restore(world)
@@ -253,14 +248,14 @@ def test_nothing_is_staged_while_an_earlier_recovery_is_unfinished() -> None:
 
 
 def test_next_follower_stages_the_snapshot_if_the_first_cannot_download_it() -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     get_host(world, 2).staging_outcome = StagingResult(state=STAGING_FAILED, problem=DOWNLOAD_ERROR)
     restore(world)
     assert get_host(world, 3).has_used_staged_data
 
 
 def test_update_that_begins_during_the_staging_prevents_the_stop() -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     world.during_staging = lambda: world.send_cluster_event(world.member_entries, "update")
     with pytest.raises(CommandError, match="a later event"):
         restore(world)
@@ -271,7 +266,7 @@ def test_update_that_begins_during_the_staging_prevents_the_stop() -> None:
 def test_function_can_die_at_any_point_of_a_staged_restore() -> None:
     """After each crash, a repair must end with the old data or with the snapshot's, and with a single cluster."""
     for crash_point in itertools.count():
-        world, side_effects = create_staging_stack(3), itertools.count()
+        world, side_effects = create_stack(3), itertools.count()
 
         def crash(side_effects: Iterator[int] = side_effects, crash_point: int = crash_point) -> None:
             if next(side_effects) == crash_point:
@@ -305,7 +300,7 @@ def begin_update_behind_outdated_status(world: SimulatedStack) -> None:
 def test_update_that_begins_during_the_staging_leaves_etcd_serving(
     begin_update: Callable[[SimulatedStack], None],
 ) -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     world.during_staging = lambda: begin_update(world)
     with pytest.raises(CommandError, match="the cluster is unchanged: a change of the stack has begun"):
         restore(world)
@@ -314,7 +309,7 @@ def test_update_that_begins_during_the_staging_leaves_etcd_serving(
 
 
 def test_update_that_begins_during_the_confirmation_keeps_the_lock() -> None:
-    world = create_staging_stack(3)
+    world = create_stack(3)
     state = world.state
     begin_update_without_new_settings(world)
     with pytest.raises(CommandError, match="a change of the stack has begun"):
@@ -324,7 +319,7 @@ def test_update_that_begins_during_the_confirmation_keeps_the_lock() -> None:
 
 def test_update_that_hangs_blocks_neither_a_repair_nor_the_restore_of_a_cluster_that_is_down() -> None:
     for recover in (recover_without_replacements, restore):
-        world = create_staging_stack(3)
+        world = create_stack(3)
         for number in (1, 2):
             world.destroy(get_instance(world, number))
         begin_update_without_new_settings(world)

@@ -333,8 +333,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
 
     @rule(interruption=INTERRUPTIONS, index=st.integers(0, 3), can_stage=st.sampled_from((True, True, False)))
     def restore_snapshot(self, interruption: Interruption, index: int, *, can_stage: bool = False) -> None:
-        for host in self.world.hosts.values() if can_stage else ():
-            host.enable_staging()
+        for host in self.world.hosts.values():
+            host.machine.free_bytes = 50 * 1024**3 if can_stage else 1024**3
         if not (uris := self.world.bucket.snapshots):
             return
         self.run_command(f"etcd-resize restore {uris[index % len(uris)]}", interruption)

@@ -23,7 +23,7 @@ class Durations:
     boot: float = 10.0
     """A new instance boots and installs etcd."""
     start: float = 0.0
-    """etcd loads its database. If this is 0, the agents do not report the state of etcd's unit."""
+    """etcd loads its database."""
     catch_up: float = 0.0
     """A new member receives the database, and loads it."""
     stop: float = 0.0

@@ -30,6 +30,7 @@ from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import REGION, Document
 from tests.support.fakes.recovery.mishaps import Mishap
 from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.services.agent_connection import strip_signature
 from tests.support.fakes.services.s3 import BUCKET_NAME, FakeS3
 from tests.support.fakes.stacks import stack as fake_stack
 from tests.support.sweep.calls import find_target
@@ -169,7 +170,7 @@ class Interceptor:
         )
 
     def _invoke_proxy(self, invoke: Callable[..., Any], event: Mapping[str, Any], seconds: float) -> Any:
-        agent_command = re.match(r"[A-Z_]*", event["told"].get("text", ""))
+        agent_command = re.match(r"[A-Z_]*", strip_signature(event["told"].get("text", "")))
         operation = f"proxy.{event['do']}.{agent_command and agent_command[0]}".rstrip(".")
         call = self.wrap_function(operation, invoke, lambda: _create_real_services().proxy.invoke)
         response = call(event, seconds)

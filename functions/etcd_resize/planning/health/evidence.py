@@ -14,7 +14,7 @@ from etcd_resize.etcd.tuning import estimate_usable_memory_bytes
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.health.history import HealthHistory, MemberHistory
 from etcd_resize.model.health.report import MemberFigures
-from etcd_resize.model.instance_status import DATABASE_FILE, READY, SIGNED_PROTOCOL, WAL_FILES, InstanceStatus
+from etcd_resize.model.instance_status import DATABASE_FILE, READY, WAL_FILES, InstanceStatus
 from etcd_resize.model.membership import ClusterView, Health, Identity, format_hex_id
 from etcd_resize.model.probes.load import ClientLoad
 from etcd_resize.model.probes.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
@@ -195,10 +195,9 @@ def list_instances_with_deleted_files(
 def _has_checked_files(status: InstanceStatus) -> bool:
     """Return whether an agent's answer says anything about deleted files.
 
-    The agent skips that check if systemd does not answer. It then omits the unit's state, if its protocol has one.
+    The agent skips that check if systemd does not answer. It then omits the unit's state, too.
     """
-    has_systemd_failed = status.protocol >= SIGNED_PROTOCOL and status.unit_state is None
-    return status.state == READY and not has_systemd_failed
+    return status.state == READY and status.unit_state is not None
 
 
 def is_disk_full(status: InstanceStatus) -> bool:

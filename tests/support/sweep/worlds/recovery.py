@@ -59,15 +59,8 @@ def _refill_disks_of_given_up_members() -> SweptStack:
     return situations.break_hosts(world, 1, 2, 3, is_disk_full=True)
 
 
-def _enable_staging() -> SweptStack:
-    world = situations.create_healthy_stack()
-    for host in world.hosts.values():
-        host.enable_staging()
-    return world
-
-
 def _damage_oldest_snapshot() -> SweptStack:
-    world = _enable_staging()
+    world = situations.create_healthy_stack()
     world.bucket.snapshots.clear()
     world.take_snapshot(is_damaged=True)
     return world
@@ -144,7 +137,7 @@ WORLDS = (
     _define_repair("crash-loop", situations.crash_all_members, holds_back=True, fails_aws_calls=False),
     _define_repair("split-member", situations.split_member_off, holds_back=True),
     _define_restore("disabled-key", situations.disable_snapshot_key, holds_back=True),
-    _define_restore("healthy", _enable_staging),
+    _define_restore("healthy", situations.create_healthy_stack),
     _define_restore("two-survivors", situations.leave_two_survivors),
     _define_restore("interrupted", situations.interrupt_recovery),
     _define_restore("stopped-instances", situations.stop_all_instances, holds_back=True),
