@@ -90,7 +90,7 @@ def download_shared_bundle_file(account: Account, stack: Stack, file: str) -> by
 
 
 def clean_bundle_file(file: str, text: str) -> str:
-    """Return a client's file as it may be saved. Up to release 0.12, a stack's ``ca.pem`` could have the CA's key."""
+    """Return a client's file as it may be saved. A ``ca.pem`` stored up to release 0.12 may have the CA's key."""
     return normalize_blocks(text) if file == CA_FILE else text
 
 
@@ -127,7 +127,7 @@ def _choose_certificate_folder(
     """Return the path of the local folder for a stack's client certificates.
 
     Stacks of the same name in different AWS accounts get different folders: ``NAME`` for the first account, and
-    ``NAME@ACCOUNT`` for the others. Releases up to 0.5 did not record the account in the folder. For such a folder,
+    ``NAME@ACCOUNT`` for the others. A folder written up to release 0.5 records no account. For such a folder,
     ``is_ca_of_stack`` decides from the content of ``ca.pem``.
     """
     default_folder = get_config_folder(account, stack.name)

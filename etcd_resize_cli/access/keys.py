@@ -21,7 +21,7 @@ _PEM_BLOCK_PATTERN = re.compile(r"-----BEGIN ([A-Z ]+)-----([^-]+)-----END \1---
 _ORGANIZATION = b"\x55\x04\x0a"
 _COMMON_NAME = b"\x55\x04\x03"
 _SHARED_SUBJECTS = ([(_ORGANIZATION, b"client")], [(_COMMON_NAME, b"client")])
-"""The subject of the shared bundle is ``O=client``. Up to release 0.4, it was ``CN=client``."""
+"""The subject of the shared bundle is ``O=client``. A bundle stored up to release 0.4 has ``CN=client``."""
 
 
 @dataclass(frozen=True)

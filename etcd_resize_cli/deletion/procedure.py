@@ -186,7 +186,7 @@ class _Deletion:
 
         forecast = DeletionForecast()
         remaining = list_remaining_resources(account, stack)
-        # The function of release 0.10 takes no second snapshot after it has accepted a deletion.
+        # After an accepted deletion, the stored state and the bucket show what is saved, so no forecast is needed.
         gets_event = {"Cluster", "Provider", "Inside", "Watch"} <= remaining and not self._retained_cluster
         if gets_event and not _has_stack_accepted_deletion(account, stack):
             forecast = forecast_deletion(account, stack)

@@ -22,9 +22,8 @@ def build_replacement_parameters(account: Account, stack: Stack, members: Iterab
 
     Raise CommandError if a member does not exist.
 
-    A later deploy with the previous parameters normally replaces no member. There are two exceptions, in which such
-    a deploy replaces the members again: the stack runs release 0.4 or older, or the user may not read the bucket
-    now.
+    A later deploy with the previous parameters normally replaces no member. It replaces the members again if the
+    user may not read the bucket now, or if an edited template lacks the parameter for automatic replacements.
     """
     requested = set(members)
     replace_values = _parse_assignments(stack.get_output("ReplaceOne"))

@@ -20,7 +20,7 @@ MIN_PREFIX_LENGTH = 4
 """A word of at least this length also matches longer words, as ``cert`` matches ``certificate``."""
 FURTHER_SECTION_WEIGHT = 0.3
 """How much each section adds to the score of its page, relative to the next better section of that page."""
-BACKGROUND_PATHS = ("docs/contributing/", "docs/earlier-releases.md", "docs/README.md", "CHANGELOG.md")
+BACKGROUND_PATHS = ("docs/contributing/", "docs/README.md", "CHANGELOG.md")
 """The pages that mention almost every subject, but do not explain how to use it. They are listed last."""
 
 _CREATE_INDEX = """

@@ -61,8 +61,8 @@ def _require_healthy_voters(account: Account, stack: Stack) -> None:
     """Wait briefly for all voting members to be healthy, and raise UpdateError if one is not.
 
     No new member can join while a voter is unhealthy. The stack refuses in advance only for a member that is
-    certainly down, and an earlier release only after the new instances have booted. The check is skipped if there is
-    no health report.
+    certainly down, and otherwise only after the new instances have booted. The check is skipped if there is no health
+    report.
     """
     down: list[str] = []
 

@@ -118,7 +118,7 @@ def build_changer_with_role(account: Account, stack: Stack, arguments: argparse.
 def check_no_data_is_discarded(changer: StackChanger, stack: Stack) -> None:
     """Raise CommandError if a diverged member's data is not saved, and warn if members may have newer data.
 
-    The provider function would refuse the update, too, but it cannot warn, and that of release 0.8 does neither.
+    The provider function would refuse the update, too, but it cannot warn.
     Without a health report, the change continues after a warning, because it may be the remedy for that failure.
     """
     try:

@@ -1,6 +1,6 @@
 """Keep messages from advising a command that would refuse the stack because of its template.
 
-The advice comes from many modules, and from the Lambda functions of all releases, which do not know whose template a
+The advice comes from many modules, and from the Lambda functions, which do not know whose template a
 stack has. Such a command is therefore marked when a message is written, and a note at the end says what to do instead.
 """
 
@@ -15,7 +15,7 @@ from contextlib import contextmanager
 import yaml
 
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize_cli.cloud.cloudformation import stacks
+from etcd_resize_cli.cloud.cloudformation import releases, stacks
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session import denials
@@ -104,6 +104,8 @@ class _AdviceFilter:
 
         if identified.kind.is_foreign:
             return stacks.describe_foreign_stack(identified)
+        if identified.needs_bridge:
+            return releases.describe_old_stack(self._name)
         if current.status not in self._obstacles:
             self._obstacles[current.status] = find_replacement_obstacle(self._account, current)
         return self._obstacles[current.status]

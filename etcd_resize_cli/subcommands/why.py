@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize.model.aws.stack_status import Phase, WayOut
+from etcd_resize_cli.cloud.cloudformation.releases import describe_old_stack
 from etcd_resize_cli.cloud.cloudformation.stack_failures import (
     find_last_failures,
     has_operation_after_failures,
@@ -15,6 +16,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     describe_foreign_stack,
     describe_missing_stack,
     find_stack,
+    get_identified_stack,
     identify_stack,
 )
 from etcd_resize_cli.cloud.cloudformation.ways_out import describe_disabled_rollback
@@ -57,6 +59,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         report += f"\n{way_out}"
     if failures and stack.kind in {StackKind.PARENT, StackKind.OWN_TEMPLATE}:
         report += f"\n\nNote that {describe_foreign_stack(stack)}"
+    # CloudFormation can reject the update of such a stack before any function runs, and even without an event.
+    for old_name in _list_stacks_before_bridge(account, stack):
+        report += f"\n\nNote that {describe_old_stack(old_name)}"
     print(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
         print(boundary_notice)
@@ -69,13 +74,19 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     return 0
 
 
+def _list_stacks_before_bridge(account: Account, stack: Stack) -> list[str]:
+    """Return the names of those among a stack and its nested clusters that are older than the bridge."""
+    nested = (get_identified_stack(account, name) for name in stack.nested_clusters)
+    return [cluster.name for cluster in (stack, *nested) if cluster and cluster.needs_bridge]
+
+
 def _describe_way_out(account: Account, stack: Stack) -> str:
     """Return the way out of the stack's status if the reasons of the failure do not name it, or an empty string."""
     way_out = stack.status.way_out
     if way_out == WayOut.ROLL_BACK:
         return f"Note that {describe_disabled_rollback(stack.root_name, is_express=stack.is_express)}"
 
-    # The reasons of earlier releases advise commands that need the functions.
+    # The reason may advise a command that needs the functions, which the deletion has removed since.
     is_unfinished_deletion = way_out == WayOut.FINISH_DELETION and not stack.kind.is_foreign
     if is_unfinished_deletion and not list_leftovers_of_deleted_cluster(account, stack):
         return f"Now {FINDINGS_BY_WAY_OUT[WayOut.FINISH_DELETION]}"

@@ -134,7 +134,7 @@ def choose_role_prefix(account: Account, name: str, stack: Stack | None) -> str:
             if find_service_role(account, prefix):
                 return prefix
         except ClientError as error:
-            # A policy from before release 0.9 may allow only the default role. The command reports the denial.
+            # The user's policy may allow only the default role. The command reports the denial.
             if get_error_code(error) not in ACCESS_DENIED_CODES:
                 raise
     return ""
@@ -204,8 +204,5 @@ def get_bundled_role_revision() -> int:
 
 
 def get_declared_role_revision(template: Mapping[str, Any]) -> int:
-    """Return the revision of the service role that a template's metadata requires, or 0 if it declares none.
-
-    The templates of release 0.6 and earlier declare none.
-    """
+    """Return the revision of the service role that a template's metadata requires, or 0 if it declares none."""
     return int(template.get("Metadata", {}).get("EtcdResize", {}).get("ServiceRoleRevision") or 0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from tests.support.account.services import ACCOUNT_ID, Document, build_error
@@ -84,6 +85,7 @@ class CloudFormationService:
         transforms = template.get("Transform", [])
         return {
             "DeclaredTransforms": transforms if isinstance(transforms, list) else [transforms],
+            "Metadata": json.dumps(template.get("Metadata", {}), default=str),
             "ResourceTypes": [resource["Type"] for resource in template.get("Resources", {}).values()],
             "Parameters": [
                 {"ParameterKey": name, "ParameterType": parameter["Type"]}
