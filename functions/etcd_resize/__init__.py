@@ -8,7 +8,6 @@ this list call those below them:
     recovery/          etcd-resize repair and restore, and the data from which a cluster starts
     resources/         one module for each custom resource of the function Provider
     maintenance/       health reports, healing, defragmentation, certificate renewal
-    compatibility/     the code that exists only for stacks of earlier releases
     engine/            the loop that executes a plan, the stack with its lock, and the external services
     certificates/      the certificate authority
     aws/               the calls to AWS

@@ -56,7 +56,7 @@ def ensure_authorities(authority: CertificateAuthority) -> None:
                 new = pki.create_ca(authority.cluster, authority.clock.time(), number)
                 authorities[str(number)] = {"certificate": new.certificate, "key": new.key}
 
-        # The signing CA is also stored at the top level, where release 0.2 expects it.
+        # In the stored form of every release, the signing CA is also at the top level.
         document = {**authorities[str(numbers[0])], "authorities": authorities, "trusted": numbers}
         if trusted == numbers and CRL_CUTOFF_KEY in record:  # The CAs are inherited.
             document[CRL_CUTOFF_KEY] = record[CRL_CUTOFF_KEY]

@@ -13,9 +13,9 @@ PART_LENGTH = 3500
 """The number of characters of UserData in each of those responses."""
 _BASE64_GROUP_LENGTH = 4
 """The length of a complete base64 string is always a multiple of this number."""
-_LEGACY_TOLERANCE_BYTES = 32
-"""The tolerance that keeps UserData unsplit if release 0.2 returned it in one piece, although the response has
-since gained another attribute."""
+_TOLERANCE_BYTES = 32
+"""By how much UserData may exceed the free space and stay unsplit. Do not lower it: a stored response would be split
+differently, which breaks a template that does not fetch the other parts."""
 
 
 def get_first_chunk(user_data: str, available_bytes: int) -> str:
@@ -26,7 +26,7 @@ def get_first_chunk(user_data: str, available_bytes: int) -> str:
     """
     return (
         user_data
-        if len(user_data) <= available_bytes + _LEGACY_TOLERANCE_BYTES
+        if len(user_data) <= available_bytes + _TOLERANCE_BYTES
         else user_data[: available_bytes - (available_bytes - 1) % _BASE64_GROUP_LENGTH]
     )
 

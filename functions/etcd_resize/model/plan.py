@@ -313,7 +313,7 @@ class Plan:
 
 
 PLAN_LOG_PREFIX = "plan: "
-"""The function logs its plan before each step. The CLI of earlier releases also parses these log lines."""
+"""The function logs its plan before each step."""
 _DONE_TEXT = "done"
 """The text that stands for the steps of a plan that has none left."""
 WAIT_LOG_PREFIX = "waiting: "

@@ -9,7 +9,7 @@ RESTART_LOCK_OBJECT_NAME = "restarts.json"
 
 @dataclass(frozen=True)
 class RestartLock:
-    """The content of ``restarts.json``. Release 0.8 reads and writes only the field ``until``."""
+    """The content of ``restarts.json``. One that release 0.8 has stored has only the field ``until``."""
 
     until: float = 0.0
     """When the lock expires, in seconds since the epoch. It is 0 after a release."""

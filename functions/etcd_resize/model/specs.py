@@ -71,11 +71,8 @@ class RestoreSnapshot:
 AGENT_VERSION = "0.17.0"
 """The release that last changed the programs that run on the instances.
 
-Older instances start etcd even if its data was lost (before 0.4.0), do not limit its memory (before 0.5.0), cannot
-upload their data (before 0.6.0), accept unsigned commands (before 0.7.0), can lose their files in a power cut, show
-presigned URLs to their local users (before 0.15.0), or can stop a crashed etcd before it has applied its log (before
-0.17.0). A member keeps the programs that its instance was created with, so the output ``Outdated`` lists the members
-with older programs.
+A member keeps the programs that its instance was created with, so the output ``Outdated`` lists the members with
+older programs.
 """
 ADVERTISED_NAME = "AdvertisedName"
 """The launch setting with the DNS name that a member advertises beside its address. It is empty if there is none."""
@@ -88,10 +85,7 @@ CERTIFICATE_FILE = "member.pem"
 KEY_FILE = "member-key.pem"
 CRL_FILE = "revoked.crl"
 CRL_ETCD_KEY = "/etcd-resize/revoked"
-"""The etcd key that holds the revocation list in PEM, for instances of release 0.2.
-
-Those instances read the key every minute. The function sends the list directly to all newer instances.
-"""
+"""The etcd key in which releases up to 0.19 have stored a copy of the revocation list. A departing stack deletes it."""
 
 
 @dataclass(frozen=True)

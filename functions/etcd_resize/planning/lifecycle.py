@@ -40,7 +40,7 @@ def is_cluster_deleted(state: State, stack_id: str) -> bool:
     if state.resource.logical_id:
         return state.resource.is_deleted
 
-    # An earlier release has recorded only a Delete that has succeeded.
+    # A state that names no resource records only a Delete that has succeeded.
     has_left_shared_cluster = state.reconciled_member_lists[:1] == ((),)
     return state.deleting or has_left_shared_cluster
 
@@ -52,7 +52,7 @@ def is_second_resource(state: State, create: ClusterEvent) -> bool:
     if state.resource.logical_id:
         return state.resource.logical_id != create.logical_id
 
-    # An earlier release has handled the last event, so the logical ID is unknown.
+    # The state was rebuilt, or stored before release 0.17, so the logical ID is unknown.
     is_repeated = create.event_id == state.lock.event_id
     return bool(state.reconciled_member_lists) and not is_repeated and not _may_have_refused_delete(state)
 

@@ -72,7 +72,7 @@ class LastSnapshotSaver:
         self._stack = executor.stack
         self._services = executor.stack.services
         state = executor.stack.state
-        # The health report needs a list of desired members, which release 0.2 did not store.
+        # The health report needs a list of desired members, which the state lacks until a reconciliation has succeeded.
         self._state = replace(state, reconciled_member_lists=state.reconciled_member_lists or ((),))
         self._snapshots: tuple[RecoverySource, ...] = ()
         self._failures: list[RecoverySource] = []

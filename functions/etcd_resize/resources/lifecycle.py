@@ -111,7 +111,7 @@ def accept_deletion(services: Services, request: Request) -> bool:
 
 
 def record_resource(lock: Lock, request: Request) -> None:
-    """Record the resource of the event that holds the lock. An earlier release or a repair has not stored it."""
+    """Record the resource of the event that holds the lock. A rebuilt state, or one from before 0.17, lacks it."""
     state = lifecycle.record_event(lock.state, _describe_event(request))
     if state != lock.state:
         lock.write_state(state)
@@ -142,7 +142,7 @@ def ignore_cluster_if_gone(services: Services, state: State) -> State:
 def list_remaining_instances(services: Services, state: State) -> list[str]:
     """Return the members' instances that EC2 does not show as terminated. Raise Refused if a lookup fails.
 
-    Release 0.2 has not recorded every instance. Such a member counts as remaining, under its name.
+    A stored member without the ID of its instance counts as remaining, under its name.
     """
     return [
         managed.instance or managed.name

@@ -79,8 +79,6 @@ def _find_stored_attributes(
         if not stored:
             raise Missing(get_member_record_key(identity))
         return stored
-    if running and stored and request.action == "Create":
-        return stored  # Release 0.16 has accepted this name, but the stored state still has the first one.
 
     keeps_address = request.action == "Update" and previous and previous.address == identity.address
     current = previous if keeps_address else running
@@ -94,7 +92,7 @@ def _find_stored_attributes(
 
 
 def _get_attributes(record: MemberRecord) -> Attributes:
-    """Return the attributes in a member's record. Those of release 0.2 lack RootDevice."""
+    """Return the attributes in a member's record. A record that release 0.2 has stored lacks RootDevice."""
     return {"RootDevice": DEFAULT_ROOT_DEVICE, **dict(record.response)}
 
 
@@ -117,7 +115,7 @@ def _is_awaiting_cleanup(services: Services, state: State, identity: Identity) -
 
 def _is_terminated(services: Services, instance: str) -> bool:
     """Return whether EC2 shows an instance as terminated. A failed lookup must not block a rollback."""
-    if not instance:  # Release 0.2 has not recorded every instance.
+    if not instance:  # A stored member can lack the ID of its instance.
         return False
     try:
         return services.instances.get_state_and_scheduled_stop(instance).state == TERMINATED
@@ -206,11 +204,6 @@ def _build_and_store_launch_attributes(
     """
     services = stack.services
     state = ignore_cluster_if_gone(services, stack.state)
-    if request.action == "Update" and state.cluster_id and not state.reconciled_member_lists:
-        raise Refused(
-            "an update to another release cannot replace members",
-            "first deploy the release without replacing members, then replace them",
-        )
 
     stored = stack.stored_settings
     settings = stack.settings

@@ -231,7 +231,7 @@ def ensure_state_exists_before_deletion(stack: ManagedStack, request: Request) -
     if _is_deletion_accepted(state, request):
         return  # Lambda is repeating the event.
 
-    # The names must survive a refusal. A rebuilt state lacks them, and the update from release 0.2 has released them.
+    # The names must survive a refusal. A rebuilt state lacks them, and an earlier deletion may have released them.
     guarded = replace(state, dns_names=state.dns_names or _parse_dns_names(request), dns_names_released=False)
     # The members may have accepted writes since the final snapshot of an earlier deletion.
     guarded = replace(guarded, deleting=False, deletion_verdict=None)

@@ -71,8 +71,8 @@ def _format_printf(text: str) -> str:
 def add_stack_option(message: str, stack: str) -> str:
     """Insert ``--stack`` into each ``etcd-resize`` command of a message, unless it is quoted or names a stack.
 
-    The option follows the subcommand. Release 0.9 adds the user's region and profile to a command that it prints, but
-    only if the subcommand is its second word.
+    The option follows the subcommand, which must stay the second word, so that the command can add the user's region
+    and profile.
     """
 
     def complete_command(match: re.Match[str]) -> str:

@@ -1,7 +1,6 @@
 """Format and parse the S3 keys of the etcd logs that instances upload.
 
-The logs are not below ``<cluster>/``, because ``etcd-resize repair`` of release 0.6 undeletes every expired object
-there. A cluster's name begins with a letter, so it cannot collide with the folder of the logs.
+A cluster's name begins with a letter, so its folder cannot collide with the folder of the logs.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ def plan_next_restart(
     Members that do not serve go first, and together if that is safe, because a quorum may need all of them. The others
     follow one at a time. The caller must assess the cluster again before it plans the next batch.
 
-    No member that serves restarts during an update, because the stacks of release 0.8 remove members without the lock.
+    No member that serves restarts during an update, because the update may be about to remove another one.
     """
     if refusal := _find_restart_refusal(assessment, names):
         return refusal

@@ -181,8 +181,7 @@ def _has_refresh_left_outdated_members(state: RefreshState) -> bool:
 def _has_outdated_image(state: RefreshState, managed: ManagedMember, days: int) -> bool:
     """Return whether a member's image is at least ``days`` days old, and a newer image exists.
 
-    An image of unknown age counts as old. Either its owner has deregistered it, or an older release has created the
-    member.
+    An image of unknown age counts as old. Its owner may have deregistered it.
     """
     age = state.now - (state.image_creation_times.get(managed.image) or 0.0)
     return (

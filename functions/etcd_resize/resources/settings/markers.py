@@ -34,7 +34,7 @@ def get_current_replacement_markers(
 
     A replacement marker is a value that the template passes to a member, and changing it replaces the member's
     instance. The result is empty if the template does not use markers. If the bucket does not have the markers, as
-    after an upgrade from release 0.4, they are read from the members' nested stacks.
+    after the loss of the stored settings, they are read from the members' nested stacks.
     """
     if not settings.replacement_parameters:
         return ReplacementMarkers()

@@ -172,7 +172,7 @@ def _run_preflight_check(
         view = loop.run(observe, plan_preflight)
     except GaveUp as reason:
         raise Refused.from_problem(reason.problem) from reason
-    # Any other update leaves the members as they are. A stack of release 0.8 needs one before it can save their data.
+    # Any other update leaves the members as they are.
     if changes_members or not state.settled or state.external_endpoints or settings.endpoints:
         check_diverged_data_is_saved(find_divergences(stack, state, view))
     return view

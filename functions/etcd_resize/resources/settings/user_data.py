@@ -122,3 +122,15 @@ def _find_previous_user_data_problems(stack: ManagedStack, member: Identity, ver
     except InvalidRequest as error:
         return error.problems
     return ()
+
+
+def get_legacy_base_user_data(previous: StoredSettings | None) -> str:
+    """Return the ``BaseUserData`` that may keep options which are refused in any other document, or a dash.
+
+    Settings that a release before 0.5 stored have no ``legacy_user_data``, and their document was accepted with such
+    options. ``previous`` holds the settings before this event, and is None for a new stack.
+    """
+    if previous is None:
+        return "-"
+    previous_document = dict(previous.properties).get("BaseUserData", "")
+    return previous_document if previous.legacy_user_data is None else previous.legacy_user_data

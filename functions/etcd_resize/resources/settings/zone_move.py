@@ -99,7 +99,7 @@ def _observe_move(stack: ManagedStack, state: State, previous_id: str, target_id
         domain, ZoneSummary(target_id, services.open_hosted_zone(target_id).read_name()), vpc_zones
     )
 
-    # The stored state does not name the zone of members from release 0.4 or earlier.
+    # The stored state names no zone if it was rebuilt, or if CloudFormation writes the records.
     old_ids = [
         previous_id,
         *(member.zone for member in state.dns_names),

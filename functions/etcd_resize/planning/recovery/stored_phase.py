@@ -1,8 +1,4 @@
-"""Derive the phase of a recovery that release 0.5 or 0.6 has stored. This module does no I/O.
-
-Release 0.6 ignores the phase and reads older fields, so later releases write those, too. If release 0.6 wrote the
-record last, the phase is derived from them.
-"""
+"""Read a stored recovery that has no phase, as releases 0.5 and 0.6 wrote it. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -21,9 +17,8 @@ from etcd_resize.model.records import (
 def backfill_recovery_phase(state: State) -> State:
     """Fill in the phase and the checkpoint of a recovery, which etcd-resize 0.6 did not store.
 
-    Release 0.6 drops both whenever it writes the state, so a stored phase is never outdated. Its fields do not tell a
-    repair that is stopping the members from one whose members are joining. Both become ``JOINING``, which is safe
-    because that phase is never undone.
+    The other fields do not distinguish a repair that is stopping the members from one whose members are joining. Both
+    become ``JOINING``, which is safe because that phase is never undone.
     """
     recovery = state.recovery
     if recovery.phase or not (recovery.unfinished or state.restarts_on_new_instances):
