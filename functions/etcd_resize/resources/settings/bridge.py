@@ -9,6 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from etcd_resize.cloudformation.request import Request, Settings, omit_default_properties
+from etcd_resize.engine.deletion.protection import is_provider_of_stack
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.model.aws.stack_description import parse_stack_name
@@ -24,9 +25,6 @@ from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.formats.versions import parse_release_number
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.resources.lifecycle import list_remaining_instances
-
-_PROVIDER_NAME_SUFFIX = "-etcd-resize"
-"""The suffix that template.yaml appends to the stack's name in order to name the provider function."""
 
 
 def check_update_does_not_skip_bridge(services: Services, request: Request) -> None:
@@ -116,10 +114,9 @@ def _is_update_beyond_bridge(request: Request) -> bool:
 
 
 def _owns_functions(request: Request) -> bool:
-    """Return whether the event's stack owns the functions. That is assumed unless their name shows another owner."""
-    function_name = str(dict(request.raw_properties).get("ServiceToken")).rpartition(":")[2]
-    own_name = parse_stack_name(request.stack_id) + _PROVIDER_NAME_SUFFIX
-    return function_name == own_name or not function_name.endswith(_PROVIDER_NAME_SUFFIX)
+    """Return whether the functions belong to the stack that has sent the event."""
+    function_arn = str(dict(request.raw_properties).get("ServiceToken", ""))
+    return is_provider_of_stack(function_arn, parse_stack_name(request.stack_id))
 
 
 def _get_deployed_release(request: Request, stored: StoredSettings | None) -> tuple[int, ...]:
