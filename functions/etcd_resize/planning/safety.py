@@ -96,7 +96,7 @@ def _judge_stop_without_sight(
     assessment: Assessment, stopping: Sequence[AssessedMember], others: Sequence[AssessedMember]
 ) -> Verdict:
     """Judge a stop while no member serves the functions, although the cluster may be serving its clients."""
-    possible = [voter for voter in others if voter.may_vote and not voter.reported.has_answered]
+    possible = [voter for voter in others if voter.may_vote and not voter.reported.reachable]
     if len(stopping) == 1 and can_form_quorum(possible, len(assessment.voters), assessment.report.links):
         return Verdict(
             Risk.UNVERIFIED,

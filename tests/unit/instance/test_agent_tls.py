@@ -102,7 +102,7 @@ def test_unsigned_commands_are_refused_although_they_have_all_public_data(member
     """These are the commands that release 0.6 sends."""
     files, functions = member.read_files(), issue_functions_certificate(member.authority)
     for command in (*member.list_privileged_commands(), *list_functions_commands(functions.certificate)):
-        with pytest.raises(Retryable, match="refused: the command is not signed, which releases up to"):
+        with pytest.raises(Retryable, match="refused: the command is not signed"):
             AgentClient().send_command(IDENTITY, command)
     assert (member.instance.list_unit_changes(), member.read_files()) == ([], files)
 

@@ -30,11 +30,11 @@ class RecoveryReply(TypedDict, total=False):
     Replace: str
     """The members that the command must replace: a comma-separated list of names, "all", or empty."""
     NoData: str
-    """The snapshot with which the command must send another request, because no member can provide the data."""
+    """That no member can provide the data. The value is a usable snapshot that the user has not confirmed, or empty."""
     Returned: str
-    """The answer to ``readmits``: a comma-separated list of names, or empty. Releases up to 0.17 do not send it."""
+    """The answer to ``readmits``: a comma-separated list of names, or empty."""
     Outlook: RecoveryPreview
-    """The result of a dry run. Release 0.5 does not send it."""
+    """The result of a dry run."""
     Revision: str
     """The revision of the snapshot of a dry run."""
     Users: str
@@ -59,15 +59,14 @@ class RecoveryRequest(FunctionOperation[RecoveryReply]):
     """Whether to only preview the recovery, without changing anything."""
     leases: str = LEASES_AUTO
     min_revision: int | None = None
-    """The revision that the user has accepted for a repair. It is None for a command of release 0.5, which does not
-    ask the user."""
+    """The revision that the user has accepted for a repair, or None if the preview had no source."""
     lossless: bool = False
     """Whether the user was not asked for confirmation, because the preview found that no recovery is needed."""
     keep_data_of: str = ""
     """The name of a member that starts from its data unchanged, because the data needs no edit or cannot be
     uploaded."""
     pause_patroni: bool = False
-    """Whether to pause the Patroni clusters. The command of release 0.6 would not tell the user to resume them."""
+    """Whether to pause the Patroni clusters. The command must then tell the user to resume them."""
     confirmed_summary: LeaseSummary | None = None
     """The summary of the data that the user has seen before confirming, or None if there was none."""
     give_up: tuple[str, ...] = ()
@@ -82,14 +81,13 @@ class RecoveryRequest(FunctionOperation[RecoveryReply]):
     requires_final_snapshot: bool = False
     """Whether the command has promised the user a last snapshot, so that a restore must not go on without one."""
     given_up_instances: tuple[str, ...] | None = None
-    """The instances that the members in ``give_up`` had when the command began. Releases up to 0.16 do not send it."""
+    """The instances that the members in ``give_up`` had when the command began."""
     confirmed_terms: RecoveryTerms | None = None
-    """The terms of the preview that the user has confirmed. Releases up to 0.16 do not send them."""
+    """The terms of the preview that the user has confirmed, or None for a dry run or a preview without terms."""
     is_second_look: bool = False
     """Whether this dry run only repeats the observation after a confirmation, and so need not prepare any data."""
     readmits: bool = False
-    """Whether to only take back the members that have returned while a recovery waits for new instances. A dry run must
-    come first, because releases up to 0.17 ignore this, and would repair the cluster."""
+    """Whether to only take back the members that have returned while a recovery waits for new instances."""
     launch_times: Mapping[str, float] | None = None
     """When EC2 has last started each instance, by its ID. It is sent only while a recovery waits for new instances."""
     failed_restarts: Mapping[str, str] | None = None

@@ -2,7 +2,7 @@
 
 The bucket expires old snapshots whose names start with a timestamp. The prefix ``last-`` therefore keeps the final
 snapshot of a cluster forever. Data that was saved without a quorum has the prefix ``last-partial-``. It may lack writes
-from before the time in its name, so ``parse_name`` rejects it, in earlier releases too.
+from before the time in its name, so ``parse_name`` rejects it.
 """
 
 from __future__ import annotations

@@ -236,7 +236,7 @@ def _choose_newest_source(evidence: DeletionEvidence) -> RecoverySource | None:
         RecoverySource(member.name, member.reported.endpoint, member.reported.revision or 0)
         for member in list_comparable_members(evidence.assessment)
         if evidence.saves_without_quorum
-        and member.reported.has_answered
+        and member.reported.reachable
         and not is_named_corrupt(evidence.assessment, member)
     ]
 

@@ -207,7 +207,7 @@ def assess_cluster(
 
     ``instances`` and ``stack_members`` are empty if they are unknown.
     """
-    # Reports of release 0.4 and older do not have the stored state.
+    # Without a stored state in the report, the tags of the instances name the members.
     stored = report.managed or [StoredMember(entry.member, entry.address, entry.id) for entry in instances]
     unlisted = {entry.address: entry for entry in stored}
     pairs = [(member, unlisted.pop(member.address, None)) for member in report.members]
@@ -296,7 +296,7 @@ def _assess_condition(
     if reported.failure is ProbeFailure.SPLIT:
         return Condition.DOWN
     # The figures are newer than the status, and a slow member may serve its metrics only.
-    if reported.has_answered if figures.responding is None else figures.responding:
+    if reported.reachable if figures.responding is None else figures.responding:
         return Condition.RESPONDING
     if figures.data_lost or reported.id in report.list_affected_members("data-gone"):
         return Condition.LOST
@@ -311,7 +311,7 @@ def _assess_quorum(report: HealthReport, voters: Sequence[AssessedMember]) -> Qu
     """Return LOST only if the voters that could be working out of the functions' sight are too few for a quorum."""
     if report.has_quorum or report.is_login_rejected:
         return Quorum.PRESENT
-    silent = {voter.id for voter in voters if voter.may_vote and not voter.reported.has_answered}
+    silent = {voter.id for voter in voters if voter.may_vote and not voter.reported.reachable}
     possible = [voter for voter in voters if voter.may_vote and {voter.id, voter.reported.follows} & silent]
     size = _count_certain_voters(report, voters)
     return Quorum.UNKNOWN if not voters or can_form_quorum(possible, size, report.links) else Quorum.LOST

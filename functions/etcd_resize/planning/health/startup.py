@@ -142,7 +142,7 @@ def find_start_beside_unseen_quorum(
     longest = 0.0
     for voter in assessment.voters:
         seconds = _compute_seconds_left(voter, allowance, restarts.get(voter.address, math.inf))
-        is_silent = not (voter.reported.has_answered or voter.name in ignored)
+        is_silent = not (voter.reported.reachable or voter.name in ignored)
         if seconds > 0 and is_silent and may_work_unseen_without(assessment, voter):
             starting.append(voter)
             longest = max(longest, seconds)
@@ -158,7 +158,7 @@ def may_work_unseen_without(assessment: Assessment, member: AssessedMember) -> b
     def may_be_in_quorum(voter: AssessedMember) -> bool:
         if not voter.may_vote or voter.figures.activating_seconds is not None:
             return False
-        return bool(voter.reported.follows) or not voter.reported.has_answered
+        return bool(voter.reported.follows) or not voter.reported.reachable
 
     others = [voter for voter in assessment.voters if voter != member and may_be_in_quorum(voter)]
     return assessment.quorum == Quorum.UNKNOWN and can_form_quorum(

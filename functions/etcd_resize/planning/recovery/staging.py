@@ -79,12 +79,12 @@ def choose_staging_member(
 
 
 def _can_stage(status: InstanceStatus, snapshot: RestoreSnapshot, quota: int) -> bool:
-    """Return whether the agent supports staging, and its disk has room for the download and for the new data.
+    """Return whether the instance's disk is known to have room for the download and for the new data.
 
     etcd keeps room for one more quota, in which its database can grow, or receive a copy from the leader.
     """
     required_bytes = 2 * snapshot.size + quota + FREE_SPACE_MARGIN_BYTES
-    return status.staging is not None and (status.disk_free_bytes or 0) >= required_bytes
+    return (status.disk_free_bytes or 0) >= required_bytes
 
 
 def compute_staged_revision(state: State, view: ClusterView | None, snapshot: RestoreSnapshot) -> int:

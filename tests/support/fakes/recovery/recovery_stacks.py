@@ -16,10 +16,17 @@ SNAPSHOT_URI = "s3://bucket/etcd/snapshots/20261221T000000Z-r50-etcd-1.db"
 
 
 def request_recovery(world: FakeStack, run: str = "run-1", **request_fields: Any) -> dict[str, Any]:
-    """Send a recovery request to the function, and return its response."""
-    return procedure.handle_recovery_request(
-        world.create_services(), {"stack": events.STATE_PREFIX, "run": run, **request_fields}, 800
-    )
+    """Send a recovery request to the function, and return its response.
+
+    Like the command, this adds the present instances of the members that the request gives up.
+    """
+    event = {"stack": events.STATE_PREFIX, "run": run, **request_fields}
+    if names := event.get("give_up"):
+        state, _ = world.bucket.states[events.STATE_PREFIX]
+        instances = [managed.instance for managed in state.members if managed.name in names]
+        event.setdefault("given_up_instances", instances)
+
+    return procedure.handle_recovery_request(world.create_services(), event, 800)
 
 
 def create_damaged_stack(

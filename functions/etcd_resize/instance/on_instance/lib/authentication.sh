@@ -46,7 +46,7 @@ consume_challenge() {
 unwrap_signed_command() {
     local dir="$1"
     sed -n '1s/^SIGNATURE=//p' "$dir/command" | base64 -d >"$dir/signature" 2>/dev/null
-    [ -s "$dir/signature" ] || refuse "the command is not signed, which releases up to 0.6 cannot do"
+    [ -s "$dir/signature" ] || refuse "the command is not signed"
     sed 1d "$dir/command" >"$dir/message"
     sed "1,${HEADER_LINES}d" "$dir/message" >"$dir/command"
 }
