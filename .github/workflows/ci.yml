@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          fetch-depth: 0 # A test compares the release archives with their commits.
+          fetch-depth: 0 # The tests take earlier releases from the history.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -21,6 +21,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # The tests take earlier releases from the history.
       - uses: actions/setup-python@v6
         id: python
         with:
@@ -50,6 +51,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          fetch-depth: 0 # The tests take earlier releases from the history.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -61,7 +61,7 @@ ASSUMPTIONS: Assumptions = {
     "S3 accepts a missing KMS key as a bucket's default, and reports it only in a write": (
         kms_keys.check_missing_default_key_fails_only_in_writes
     ),
-    "Lambda accepts a subnet twice, which a stack of release 0.7 can pass to it": (
+    "Lambda accepts a subnet twice, which the stored parameters of a stack can contain": (
         lambda_functions.check_repeated_subnet_accepted
     ),
     "The service role can delete an instance that EC2 no longer lists": (

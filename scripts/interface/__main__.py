@@ -1,4 +1,4 @@
-"""Check that this checkout keeps the public interface of earlier releases, which promised.txt lists.
+"""Check that this checkout keeps the public interface of release 0.19 and later ones, which promised.txt lists.
 
 The interface consists of names and values such as template parameters, stack outputs, the arguments of each
 subcommand, and the fields of the JSON that is printed or stored.
@@ -6,7 +6,8 @@ subcommand, and the fields of the JSON that is printed or stored.
     .venv/bin/python -m scripts.interface           run the check
     .venv/bin/python -m scripts.interface 0.20.0    add this release's interface to promised.txt
 
-Lines are never removed from promised.txt. To retire a name, append `` -> `` and its replacement to its line.
+To retire a name, append `` -> `` and its replacement to its line. The kinds ``stored`` and ``object`` describe stored
+data, so they cover all releases.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from scripts.interface.names import (
 )
 
 PROMISED_FILE = Path(__file__).with_name("promised.txt")
+USER_PAGE_PATTERN = re.compile(r"README\.md|(examples|docs(?!/contributing/))/.*\.md")
 
 
 def parse_public_interface_baseline(text: str) -> dict[str, frozenset[str]]:
@@ -86,9 +88,9 @@ def list_new_interface_entries(known_names: Collection[str], release: files.File
     """Yield the public names that a release has added to ``known_names``, formatted as lines of promised.txt.
 
     These are template parameters, outputs and the like, but not the names that Python code defines. Scripts and make
-    targets count only if the release's documentation mentions them.
+    targets count only if the release's pages for users mention them.
     """
-    pages = "\n".join(text for path, text in release.items() if path.endswith(".md"))
+    pages = "\n".join(text for path, text in release.items() if USER_PAGE_PATTERN.fullmatch(path))
     scripts = re.findall(r"\bsh (?:scripts/)?(\w+\.sh)", pages)
     make_commands = "\n".join(re.findall(r"\bmake [^\n`]*", pages))
     documented = {f"make target {target}" for target in re.findall(r"\bmake ([a-z-]+)", make_commands)}

@@ -46,17 +46,13 @@ def list_parser_entries(command: str, parser: argparse.ArgumentParser) -> Iterat
     """Yield the arguments of a command like ``etcd-resize client``, followed by those of its subcommands."""
     if isinstance(parser, SubcommandParser):
         parser.load_arguments()
-    program = command.split(maxsplit=1)[0]
     positionals = [action for action in parser._actions if not action.option_strings]
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for name, subparser in action.choices.items():
-                yield f"option {program} {name}"
                 yield f"subcommand {command} {name}"
                 yield from list_parser_entries(f"{command} {name}", subparser)
         elif not isinstance(action, argparse._HelpAction):
-            # The entries of the kind "option" have no subcommand. They hold the promises up to release 0.10.
-            yield from (f"option {program} {name}" for name in action.option_strings)
             for name in action.option_strings or [f"#{positionals.index(action) + 1}"]:
                 yield from _list_argument_entries(f"{command} {name}", action)
 

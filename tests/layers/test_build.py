@@ -1,4 +1,4 @@
-"""Test how the build of the Lambda layers finds uv, reports failures, and links its output."""
+"""Test how the build of the Lambda layers finds uv, and reports failures."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 
 from layers import build
 from playground.host.tools import ROOT
-from scripts.interface import files
 
 pytestmark = pytest.mark.system_python
 
@@ -46,31 +45,6 @@ def test_failed_installation_of_uv_is_reported_with_its_reason(
     bootstrap_script.write_text("echo 'found no pip' >&2; exit 1\n", encoding="utf-8")
     with pytest.raises(build.BuildError, match=r"(?s)^found no pip\n.*install uv yourself"):
         build.build_resource("PackagesArm64", tmp_path / "built")
-
-
-@pytest.mark.parametrize(
-    ("built", "other"), [build.SAM_BUILD_FOLDERS, build.SAM_BUILD_FOLDERS[::-1]], ids=build.SAM_BUILD_FOLDERS
-)
-def test_new_build_replaces_the_older_one_in_the_other_folder(tmp_path: Path, built: str, other: str) -> None:
-    for folder in (other, built):
-        provider = tmp_path / ".aws-sam" / folder / "Provider"
-        shutil.rmtree(provider.parent, ignore_errors=True)  # sam does the same before it builds.
-        assert build.main("Provider", provider) is None
-        provider.with_name("template.yaml").write_text(folder, encoding="utf-8")
-    linked = tmp_path / ".aws-sam" / other
-    assert (linked / "template.yaml").read_text(encoding="utf-8") == built
-    resources = files.load_template(files.read_checkout_files(), "template.yaml")["Resources"]
-    assert {path.name for path in linked.iterdir()} >= {
-        name
-        for name, resource in resources.items()
-        if {"CodeUri", "ContentUri", "TemplateURL"} & resource.get("Properties", {}).keys()
-    }
-
-
-@pytest.mark.parametrize("folder", [".aws-sam/build/Etcd", ".aws-sam/mine", "project/build"])
-def test_build_in_any_other_folder_writes_no_links(tmp_path: Path, folder: str) -> None:
-    assert build.main("Provider", tmp_path / folder / "Provider") is None
-    assert [path for path in tmp_path.rglob("*") if path.is_symlink()] == []
 
 
 def test_network_failure_includes_uv_output_and_proxy_settings(

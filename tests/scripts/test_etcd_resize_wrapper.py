@@ -7,7 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from etcd_resize_cli.subcommands.catalog import SAM_ABORT_ARGUMENT
 from playground.host.tools import ROOT
 
 STUB_MAIN_MODULE = "import sys\ndef main():\n    print(__file__, *sys.argv[1:])\n    return 3\n"
@@ -35,12 +34,3 @@ def test_wrapper_runs_its_own_checkout_with_tools_linked_from_another(tmp_path: 
         check=False,
     )
     assert (process.returncode, process.stdout) == (3, f"{command} deploy Name=a b\n")
-
-
-def test_vpc_script_stops_sam_if_it_cannot_install_the_command(tmp_path: Path) -> None:
-    script = tmp_path / "scripts/vpc.sh"
-    script.parent.mkdir()
-    script.write_text((ROOT / "scripts/vpc.sh").read_text(encoding="utf-8"), encoding="utf-8")
-    # There is no Makefile.
-    process = subprocess.run(["sh", script], capture_output=True, text=True, check=False)
-    assert (process.returncode, process.stdout) == (1, f"{SAM_ABORT_ARGUMENT}\n")

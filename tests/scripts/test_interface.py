@@ -14,6 +14,7 @@ from scripts.history import list_releases, read_release_files
 from scripts.interface import files
 from scripts.interface.__main__ import (
     PROMISED_FILE,
+    USER_PAGE_PATTERN,
     find_backward_incompatible_changes,
     list_new_interface_entries,
     parse_public_interface_baseline,
@@ -45,9 +46,8 @@ BREAKING_CODE_CHANGES = [
     ("choices=LEASE_POLICIES,", 'choices=["auto", "revoke"],', {
         "argument etcd-resize repair --leases keep", "argument etcd-resize restore --leases keep"}),
     ('"revoke", "revoke a client', '"cancel", "revoke a client', {
-        "option etcd-resize revoke",
         *(name for name in PROMISES if re.match("(argument|subcommand) etcd-resize client revoke", name))}),
-    ('"trees",\n', '"roots",\n', {"option playground trees", "subcommand playground trees"}),
+    ('"trees",\n', '"roots",\n', {"subcommand playground trees"}),
     ('"next": ', '"then": ', {"json status $.next: string"}),
     ('"obstacle": ', '"reason": ', {
         "json status $.diagnosis[].obstacle: string", "json list $[].diagnosis[].obstacle: string"}),
@@ -90,8 +90,7 @@ def test_each_subcommand_with_json_has_promised_fields() -> None:
         ("  WithTls: !Equals [!Ref Tls, 'on']", "  WithTls: !Equals [!Ref Tls, 'never']", {
             "output template.yaml ClientBundleCommand", "KMS-key stack CertificatesKey"}),
         ("  ClusterHealth:\n", "  Health:\n", {
-            "function stack ClusterHealth", "function stack Watch/ClusterHealth",
-            "rule stack Watch/ClusterHealthEveryMinute"}),
+            "function stack Watch/ClusterHealth", "rule stack Watch/ClusterHealthEveryMinute"}),
         ("-etcd-upkeep", "-etcd-care", {
             "function stack …-etcd-upkeep", "log-group stack /aws/lambda/…-etcd-upkeep"}),
         ("  NoLeaderAlarm:\n", "  NoLeaderAlarm:\n    Condition: Heals\n", {"alarm stack Watch/NoLeaderAlarm"}),
@@ -146,7 +145,9 @@ def test_changed_pattern_accepts_what_the_earlier_pattern_accepted(release: str,
 
 @pytest.mark.parametrize("release", list_releases(since="0.19.0"))
 def test_changelog_mentions_each_removed_script_that_was_documented(release: str) -> None:
-    pages = "\n".join(text for path, text in read_release_files(release).items() if path.endswith(".md"))
+    pages = "\n".join(
+        text for path, text in read_release_files(release).items() if USER_PAGE_PATTERN.fullmatch(path)
+    )
     named = re.findall(r"\bscripts[./]\w+", pages)
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     removed = {name for name in named if not any(ROOT.glob(f"{name.replace('.', '/')}*"))}

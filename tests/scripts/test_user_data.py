@@ -1,4 +1,4 @@
-"""Test that ``etcd-resize user-data`` and ``make user-data`` print an instance's UserData or its errors."""
+"""Test that ``etcd-resize user-data`` prints an instance's UserData or its errors."""
 
 from __future__ import annotations
 
@@ -16,12 +16,6 @@ from etcd_resize_cli.__main__ import main
 from playground.host.tools import ROOT
 from tests.support.checkout.doc_pages import read_command_blocks
 
-MAKE_COMMANDS = [
-    "make user-data FILE=user-data.yaml",
-    "make user-data FILE=user-data.ign DIALECT=ignition EtcdVersion=3.7.4",
-]
-MAKE_WITHOUT_REINSTALL = ("make", "--old-file", ".venv/stamp")
-"""A ``make`` command that does not reinstall an outdated virtual environment while the tests are using it."""
 CLOUD_CONFIG = "#cloud-config\ntimezone: Europe/Zürich\nwrite_files: [{path: /etc/motd, content: hello}]\n"
 IGNITION_CONFIG = {"ignition": {"version": "3.4.0"}, "storage": {"files": [{"path": "/etc/motd"}]}}
 
@@ -29,25 +23,20 @@ IGNITION_CONFIG = {"ignition": {"version": "3.4.0"}, "storage": {"files": [{"pat
 def run_user_data_command(command: str, file: Path) -> subprocess.CompletedProcess[str]:
     """Run a documented command, with the path of ``file`` in place of its example file name."""
     command_line = command.replace("user-data.", f"{file.with_suffix('')}.")
-    name, *arguments = command_line.split()
-    if name == "etcd-resize":
-        with redirect_stdout(io.StringIO()) as output, redirect_stderr(io.StringIO()) as errors:
-            status = main(arguments)
-        return subprocess.CompletedProcess(arguments, status, output.getvalue(), errors.getvalue())
-    return subprocess.run(
-        [*MAKE_WITHOUT_REINSTALL, *arguments], cwd=ROOT, capture_output=True, text=True, check=False
-    )
+    _, *arguments = command_line.split()
+
+    with redirect_stdout(io.StringIO()) as output, redirect_stderr(io.StringIO()) as errors:
+        status = main(arguments)
+    return subprocess.CompletedProcess(arguments, status, output.getvalue(), errors.getvalue())
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("program", ["etcd-resize", "make"])
-def test_user_document_is_printed_unchanged_before_the_stack_document(program: str, tmp_path: Path) -> None:
+def test_user_document_is_printed_unchanged_before_the_stack_document(tmp_path: Path) -> None:
     (documented_commands,) = read_command_blocks("docs/guides/user-data.md")["See what an instance would get"]
-    commands = MAKE_COMMANDS if program == "make" else documented_commands
     config, ignition = (tmp_path / f"user-data.{extension}" for extension in ("yaml", "ign"))
     config.write_text(CLOUD_CONFIG)
     ignition.write_text(json.dumps(IGNITION_CONFIG))
-    first, second = (run_user_data_command(command, config) for command in commands)
+    first, second = (run_user_data_command(command, config) for command in documented_commands)
     assert (first.returncode, second.returncode) == (0, 0), first.stderr + second.stderr
     assert first.stdout.startswith(f"{CLOUD_CONFIG}\n#cloud-boothook\n#!/bin/sh\n")
     user_document, _, stack_document = second.stdout.partition("\n")
@@ -72,7 +61,7 @@ def test_invalid_document_fails_with_one_line_per_error(tmp_path: Path) -> None:
     ("command", "sentence"),
     [
         ("etcd-resize user-data VolumeSize=5", "VolumeSize '5' must be"),
-        ("make user-data DIALECT=coreos", "Dialect 'coreos' must be one of"),
+        ("etcd-resize user-data Dialect=coreos", "Dialect 'coreos' must be one of"),
     ],
 )
 def test_the_other_settings_are_checked_as_well(command: str, sentence: str) -> None:

@@ -588,7 +588,7 @@ def test_a_security_group_is_deleted_only_if_lambda_still_has_the_role_of_its_fu
     assert cloud.delete("late") == "DELETE_COMPLETE"
 
 
-def test_why_script_reports_early_validation_failures(cloud: StackClient) -> None:
+def test_why_reports_early_validation_failures(cloud: StackClient) -> None:
     cloud.s3.create_bucket(Bucket="taken")
     bucket = "  Bucket: {Type: AWS::S3::Bucket, Properties: {BucketName: taken}}\n"
     assert (
@@ -597,17 +597,12 @@ def test_why_script_reports_early_validation_failures(cloud: StackClient) -> Non
     assert cloud.list_requests("refused") == []
     assert cloud.create("fine", TEMPLATE_HEADER + build_custom_resource("A")) == "CREATE_COMPLETE"
 
-    def run_why_script(stack: str) -> list[list[str]]:
-        """Run the script, and split its lines into fields as programs written for release 0.2 or 0.3 do."""
-        output = cloud.playground.run_command(
-            "sh", "-c", f"sh scripts/why.sh {stack} 2>/dev/null", timeout=120
-        ).stdout
-        return [line.split("\t") for line in output.splitlines()]
+    def run_why(stack: str) -> str:
+        output = cloud.playground.run_command("etcd-resize", "--stack", stack, "why", timeout=120).stdout
+        return " ".join(output.split())
 
-    ((_, *failure),) = run_why_script("refused")
-    output = "Resource of type 'AWS::S3::Bucket' with identifier 'taken' already exists."
-    assert failure == ["refused", "Bucket", output]
-    assert run_why_script("fine") == []
+    assert "Resource of type 'AWS::S3::Bucket' with identifier 'taken' already exists." in run_why("refused")
+    assert "already exists" not in run_why("fine")
 
 
 def test_route_table_accepts_only_one_endpoint_per_service(cloud: StackClient) -> None:

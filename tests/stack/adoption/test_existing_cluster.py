@@ -25,7 +25,7 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
 from playground.machines import images
-from scripts.interface import files
+from scripts.history import LATEST_RELEASE
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
@@ -109,8 +109,7 @@ def test_advice_of_delete_keeps_the_quorum_beside_a_member_that_is_down(
     world = new_world(playground, f"leaves-{case}")
     parameters = {"Tls": "off", "ExistingEndpoints": ",".join(three.endpoints)}
     if case == "older":
-        (archive,) = (path for path in files.list_release_archives() if path.name.startswith("0.12."))
-        release = build_release(archive, playground, tmp_path)
+        release = build_release(LATEST_RELEASE, playground, tmp_path)
         parameters |= {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}
         deployment = playground.deploy(world.stack, parameters, template=release.template)
         assert deployment.ok, deployment.reason
@@ -127,7 +126,7 @@ def test_advice_of_delete_keeps_the_quorum_beside_a_member_that_is_down(
         playground.client("s3").delete_object(Bucket=bucket, Key=key)
         assert world.try_delete() == "DELETE_FAILED"
     desk = DocShell(world, tmp_path / "desk").use_policy("on-call")
-    printed = desk.run_commands([f"{'' if case == 'current' else '! '}etcd-resize delete --yes"])
+    printed = desk.run_commands([f"{'! ' if case == 'failed' else ''}etcd-resize delete --yes"])
     introduction, *steps = re.split(r"^\d\. ", printed, flags=re.MULTILINE)
     for number, step in enumerate(steps, 1):
         if f"step {number}" not in introduction:

@@ -18,10 +18,8 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines import machines
-from scripts.interface import files
 from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.checkout.releases import build_release
 from tests.support.stacks.etcdctl_user import COMMAND_TIMEOUT_SECONDS, EtcdctlUser
 from tests.support.stacks.passwords import parse_printed_password
 from tests.support.stacks.permissions import create_role, sign_in_as_operator
@@ -345,29 +343,3 @@ def test_writes_go_on_while_all_addresses_change_without_tls_and_dns(
     assert "plain-etcd-inside, through which etcdctl reaches the members, does not exist" in user.read_error(
         "get /a"
     )
-
-
-@pytest.mark.long
-def test_stack_of_release_0_18_is_refused_until_it_is_updated(
-    playground: Playground, new_world: NewWorld, folder: Path, tmp_path: Path
-) -> None:
-    (archive,) = (
-        path for path in files.list_release_archives() if files.get_archive_version(path) == "0.18.0"
-    )
-    release = build_release(archive, playground, tmp_path)
-    world = new_world(playground, "older")
-    parameters = {**world.timeout_parameters, "ClusterName": "older", "ClusterSize": "1"}
-    assert playground.deploy("older", parameters, template=release.template).ok
-    user = EtcdctlUser(playground, "older", folder)
-
-    messages = user.read_error("put /older value")
-    assert "the stack runs an earlier release" in messages
-
-    steps = re.findall(r"etcd-resize --stack older (?:role|deploy)", messages)
-    desk = DocShell(world, tmp_path / "desk")
-    try:
-        desk.run_verbatim(steps, answers="older\n")
-        assert user.run("put /older value") == "OK\n"
-    finally:
-        world.tear_down()
-        desk.run_verbatim(["etcd-resize role --delete"])

@@ -10,15 +10,12 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from scripts.interface import files
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.checkout.releases import build_release
 from tests.support.processes.vault import Vault
 
 pytestmark = [pytest.mark.stack, pytest.mark.long]
 
-LAST_RELEASE_WITHOUT_NAMES = "0.9.0"
 WARNING = "advertise no DNS name"
 DROPPED_WRITE_PATTERN = re.compile("deadline exceeded|request timed out|leader changed|proposal dropped")
 """Vault's errors for a write that etcd drops while the leadership moves."""
@@ -68,30 +65,3 @@ def test_vault_with_default_settings_survives_the_replacement_of_all_members(
     assert outputs["ClientEndpoints"] == ",".join(f"https://etcd-{n}.etcd.internal:2379" for n in (1, 2, 3))
     assert sorted(re.findall(r"clientURLs=(\S+)", outputs["MemberList"])) == sorted(world.endpoints)
     assert outputs["Outdated"] == "none"
-
-
-def test_vault_survives_the_documented_steps_for_members_without_a_name(
-    vault: Vault, playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
-) -> None:
-    replace_one_commands, _ = read_command_blocks("docs/guides/replacing.md")[
-        "Programs that ask etcd for its members"
-    ]
-    archives = {files.get_archive_version(archive): archive for archive in files.list_release_archives()}
-    (tmp_path / "release").mkdir()
-    release = build_release(archives[LAST_RELEASE_WITHOUT_NAMES], playground, tmp_path / "release")
-    world = new_world(playground, "etcd")
-    desk = DocShell(world, tmp_path)
-    parameters = {**world.timeout_parameters, "ClusterSize": "3", "StabilizationSeconds": "5"}
-    assert playground.deploy("etcd", parameters, template=release.template).ok
-    start_vault(vault, desk, playground)
-
-    machines = world.fingerprint_machines()
-    assert playground.deploy("etcd", parameters).ok
-    assert world.fingerprint_machines() == machines
-    assert playground.get_outputs("etcd")["Outdated"].count("AdvertisedName") == 3
-    assert WARNING in desk.run_commands(["etcd-resize replace --all --dry-run"])
-
-    assert WARNING not in desk.run_commands(replace_one_commands)
-    vault.kill()
-    vault.start()
-    replace_all_members_under_vault(vault, desk)

@@ -1,4 +1,4 @@
-"""Deploy users' own templates with release 0.16, and change their stacks with this one."""
+"""Deploy users' own templates with the last release, and change their stacks with this one."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from playground.client.local import Playground
 from playground.load import client_bundle
 from playground.load.world import World
-from scripts.interface import files
+from scripts.history import LATEST_RELEASE
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
@@ -24,9 +24,7 @@ NewWorld = Callable[[Playground, str], World]
 
 @pytest.fixture(scope="module")
 def release(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> BuiltRelease:
-    """Build the last release whose state does not record the logical ID of ``Cluster``."""
-    archives = {files.get_archive_version(archive): archive for archive in files.list_release_archives()}
-    return build_release(archives["0.16.0"], playground, tmp_path_factory.mktemp("release"))
+    return build_release(LATEST_RELEASE, playground, tmp_path_factory.mktemp("release"))
 
 
 def read_example(release: BuiltRelease) -> str:

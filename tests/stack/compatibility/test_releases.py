@@ -1,4 +1,4 @@
-"""Update a stack of each earlier release to this one. ``tests/releases`` has the releases as they shipped."""
+"""Update a stack of the last release to this one, and run the command of each on a stack of the other."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from etcd_resize.etcd.client import create_client
 from etcd_resize.model.formats.serialization import from_dict, to_json
 from etcd_resize.model.records import State
 from etcd_resize.model.replacement import AutomaticRestart, Outages
-from etcd_resize.planning.network.dns import PROPAGATION_SECONDS
 from etcd_resize.planning.recovery.phases import Observation, enter_stopping
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize_cli.cloud.iam.roles import ROLE_STACK_NAME
@@ -25,9 +24,8 @@ from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
-from scripts.interface import files
-from scripts.release import read_version
-from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from scripts.history import LATEST_RELEASE
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.releases import BuiltRelease, build_release, install_released_command
 from tests.support.processes.installers import KUBEADM, run_installer_cluster
@@ -36,7 +34,7 @@ from tests.support.stacks.cluster_keys import put_key, read_test_keys
 from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
 from tests.support.stacks.emails import open_newest_link, read_emails
 from tests.support.stacks.instances import stop_members
-from tests.support.stacks.kms_keys import create_key, turn_on_bucket_keys
+from tests.support.stacks.kms_keys import create_key
 from tests.support.stacks.refusals import find_offered_command
 from tests.support.stacks.security_groups import follow_advice, revoke_rules
 
@@ -44,8 +42,6 @@ pytestmark = pytest.mark.stack
 
 NewWorld = Callable[[Playground, str], World]
 
-FIRST_RELEASE = "0.2.0"
-"""In this release, the instances get everything from the UserData, so it needs machines that really boot."""
 NON_DEFAULT_SETTINGS = {
     "AutoCompactionMode": "revision",
     "AutoCompactionRetention": "5000",
@@ -60,23 +56,9 @@ NON_DEFAULT_SETTINGS = {
 """Settings that differ from the defaults."""
 
 
-*OLDER_RELEASES, LATEST_RELEASE = files.list_release_archives()
-
-
-@pytest.fixture(
-    scope="module",
-    params=[
-        *(pytest.param(element, marks=pytest.mark.long) for element in OLDER_RELEASES),
-        pytest.param(LATEST_RELEASE, marks=pytest.mark.ci),
-    ],
-    ids=files.get_archive_version,
-)
-def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> BuiltRelease:
-    number = files.get_archive_version(request.param)
-    playground: Playground = request.getfixturevalue(
-        "playground_containers" if number == FIRST_RELEASE else "playground"
-    )
-    return build_release(request.param, playground, tmp_path_factory.mktemp("release"))
+@pytest.fixture(scope="module")
+def release(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> BuiltRelease:
+    return build_release(LATEST_RELEASE, playground, tmp_path_factory.mktemp("release"))
 
 
 def deploy_extra_member(
@@ -84,21 +66,11 @@ def deploy_extra_member(
 ) -> DeploymentResult:
     """Deploy the release's own template for one more member as a separate stack."""
     outputs = release.playground.get_outputs(world.stack)
-    template = "examples/one-more-member.yaml"
     values = {"ClusterName": world.stack, "SubnetId": release.playground.nat_subnet_ids[1], **parameters}
-    if release.number == FIRST_RELEASE:
-        template = "member.yaml"
-        values |= {
-            **extra_stack.timeout_parameters,
-            "Provider": outputs["Provider"],
-            "MemberName": extra_stack.stack,
-            "Endpoints": outputs["ClientEndpoints"],
-            "SecurityGroupId": outputs["MemberSecurityGroupId"],
-            "ImageId": world.machines[0].image,
-        }
-    else:
-        values |= outputs  # The parameters have the same names as the outputs.
-    return release.playground.deploy(extra_stack.stack, values, template=release.folder / template)
+    template = release.folder / "examples/one-more-member.yaml"
+
+    # The parameters have the same names as the outputs.
+    return release.playground.deploy(extra_stack.stack, values | outputs, template=template)
 
 
 def deploy_role_of_release(
@@ -137,21 +109,19 @@ def list_instances_and_interfaces(world: World) -> dict[str, str]:
     return {path: value for path, value in physical_ids.items() if path.endswith(("Instance", "Interface"))}
 
 
+@pytest.mark.ci
 def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
     release: BuiltRelease, new_world: NewWorld
 ) -> None:
     """The first update fails late, and the old release changes the cluster before the next update."""
     playground, stack_name = release.playground, f"old{release.version[1]}"
     world, extra_stack = new_world(playground, stack_name), new_world(playground, "more")
-    # The old functions call AWS from these subnets.
-    subnets = ",".join(playground.nat_subnet_ids)
     deployment = playground.deploy(
         stack_name,
         {
             **world.timeout_parameters,
             "ClusterName": stack_name,
             "ClusterSize": "1",
-            "SubnetIds": subnets,
             **NON_DEFAULT_SETTINGS,
         },
         template=release.template,
@@ -166,61 +136,38 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
     added = deploy_extra_member(release, world, extra_stack)
     assert added.ok, added.reason
 
-    domain = playground.get_outputs(stack_name).get("Domain")
-    names = (domain, f"{stack_name}-1.{domain}") if domain else ()
+    domain = playground.get_outputs(stack_name)["Domain"]
+    names = (domain, f"{stack_name}-1.{domain}")
     with world.write_in_background_and_verify(), assert_names_always_resolve(playground, *names):
-        if release.number == FIRST_RELEASE:
-            refused = playground.deploy(stack_name, {"ClusterSize": "1"})
-            assert refused.reason.startswith("the stack more has added more "), refused
-            # Release 0.2 does not wait until the protection is off, which takes EC2 up to 30 seconds.
-            wait_until(
-                lambda: extra_stack.try_delete() == "DELETE_COMPLETE",
-                "the other stack is deleted",
-                timeout=90,
-            )
         # This release adds a member, and the old release removes it.
-        size = "1" if release.number == FIRST_RELEASE else "2"
         with world.inject_fault("lose", "Update Custom::EtcdCluster"):
-            failed = playground.deploy(stack_name, {"ClusterSize": size})
+            failed = playground.deploy(stack_name, {"ClusterSize": "2"})
         assert (failed.status, "did not receive" in failed.reason) == ("UPDATE_ROLLBACK_COMPLETE", True), (
             failed
         )
-        # Release 0.2.0 does not replace dead members.
-        healed = {} if release.number == FIRST_RELEASE else {"Replace1": "green"}
-        world.resize(2, **healed)  # This uses the old release's template and function.
+        world.resize(2, Replace1="green")  # This uses the old release's template and function.
         machines, members = (
             {**world.fingerprint_machines(), **extra_stack.fingerprint_machines()},
             world.describe_members_by_id(),
         )
-        # Deploy the value from before healing. Since 0.5, healing does not change Replace1, so the old value would
-        # request a replacement.
-        old_parameters = dict.fromkeys(healed, "blue") if release.version < (0, 5) else {}
         resources = list_instances_and_interfaces(world)
-        updated = playground.deploy(stack_name, {"ClusterSize": "2", **old_parameters})
+        updated = playground.deploy(stack_name, {"ClusterSize": "2"})
         assert updated.ok, updated.reason
         assert list_instances_and_interfaces(world) == resources
-        if release.number == files.get_archive_version(LATEST_RELEASE):
-            assert {"NetworkInterface", "GreenInterface"} < {path.partition("/")[2] for path in resources}
+        assert {"NetworkInterface", "GreenInterface"} < {path.partition("/")[2] for path in resources}
         assert (
             {**world.fingerprint_machines(), **extra_stack.fingerprint_machines()},
             world.describe_members_by_id(),
         ) == (machines, members)
         assert read_test_keys(world) == {b"kept"}
-        check = playground.client("lambda").get_function_configuration(
-            FunctionName=f"{stack_name}-etcd-check"
-        )
-        memory = 3008 if release.version < (0, 7) else 512
-        assert check["MemorySize"] == memory, "an existing stack keeps the memory of its snapshot check"
         assert not [
             name for name in NON_DEFAULT_SETTINGS if name in playground.get_outputs(stack_name)["Outdated"]
         ]
-        assert playground.invoke_function(stack_name, "ClusterHealth")["present"] == 2, (
-            "by its name in release 0.2"
-        )
-        if release.number != FIRST_RELEASE:
-            replaced = deploy_extra_member(release, world, extra_stack, Colour="green")
-            assert replaced.ok, replaced.reason
-            extra_stack.delete()
+        assert playground.invoke_function(stack_name, "Watch/ClusterHealth")["present"] == 2
+
+        replaced = deploy_extra_member(release, world, extra_stack, Colour="green")
+        assert replaced.ok, replaced.reason
+        extra_stack.delete()
         world.resize(1)
     assert world.list_member_names() == [f"{stack_name}-1"]
 
@@ -231,69 +178,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
 
 
 @pytest.mark.long
-def test_restore_with_older_instances_works_or_is_refused_without_changes(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
-) -> None:
-    playground, world = release.playground, new_world(release.playground, f"back{release.version[1]}")
-    subnets = ",".join(playground.nat_subnet_ids)
-    parameters = {
-        **world.timeout_parameters,
-        "ClusterName": world.stack,
-        "ClusterSize": "1",
-        "SubnetIds": subnets,
-    }
-    assert playground.deploy(world.stack, parameters, template=release.template).ok
-    with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
-        etcd.put("k/lock", "a", etcd.lease(300))
-        etcd.put("kept", "a")
-    snapshot_output = playground.run_command(
-        "sh", "-c", playground.get_outputs(world.stack)["SnapshotCommand"], timeout=60
-    ).stdout
-    restore, desk = (
-        f"etcd-resize restore {re.findall(r's3://[^ ]+db', snapshot_output)[0]}",
-        DocShell(world, tmp_path),
-    )
-    if release.number == "0.5.0":
-        assert "Its functions cannot revoke leases" in desk.run_commands([f"{restore} --dry-run"])
-    if (0, 3) <= release.version < (0, 6):
-        assert "this stack runs an earlier release" in desk.run_commands(["! etcd-resize client add orders"])
-    if release.number in {"0.5.0", "0.6.0"}:
-        assert "this stack runs an earlier release" in desk.run_commands([f"! {restore} --prefix k --yes"])
-        assert read_test_keys(world) == {b"k/lock", b"kept"}  # A full restore would have revoked the lock.
-    if (0, 7) <= release.version < (0, 19):
-        for command in ("etcd-resize history", f"{restore} --prefix k --before r2 --yes"):
-            assert "do not understand this request" in desk.run_commands([f"! {command}"])
-    assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
-    if release.number != FIRST_RELEASE:
-        # Before 0.6, an instance does not accept a revocation list from the function.
-        desk.run_commands(["etcd-resize client add orders", "etcd-resize client revoke orders"])
-        assert try_credentials_on_each_member(read_issued_credentials(desk, "orders"), world) == [False]
-    # An instance of release 0.2 has no agent. The restore stops it, and starts the snapshot on a new instance.
-    if (0, 3) <= release.version < (0, 5):
-        printed = desk.run_commands([f"! {restore}"], answers=f"{world.stack}\n")
-        assert (
-            f"run etcd-resize --stack {world.stack} replace --all" in printed,
-            "Type the name" in printed,
-        ) == (True, False)
-        desk.run_commands(["etcd-resize replace --all"])
-    printed = desk.run_commands([restore], answers=f"{world.stack}\n").partition("Type the name")[0]
-    assert ("is taken while clients still write" in printed) == (release.number in {FIRST_RELEASE, "0.5.0"})
-    assert "no quorum" not in printed
-    assert "/last-" in desk.run_commands(["etcd-resize snapshot --list"])
-    assert read_test_keys(world) == {b"kept"}
-
-
-@pytest.mark.parametrize(
-    "release",
-    [
-        pytest.param(archive, marks=pytest.mark.long)
-        for archive in files.list_release_archives()
-        if "0.7.0" in archive.name
-    ],
-    indirect=True,
-    ids=files.get_archive_version,
-)
-def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
+def test_stack_updates_with_the_service_role_and_the_boundary_of_the_last_release(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     playground, world = release.playground, new_world(release.playground, "bounded")
@@ -311,20 +196,11 @@ def test_stack_updates_with_the_service_role_and_the_boundary_of_release_0_7(
     world.delete()
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        pytest.param(archive, marks=pytest.mark.long)
-        for archive in files.list_release_archives()
-        if files.get_archive_version(archive) in {"0.8.0", "0.9.0"} or archive == LATEST_RELEASE
-    ],
-    indirect=True,
-    ids=files.get_archive_version,
-)
+@pytest.mark.long
 def test_names_of_a_release_resolve_throughout_its_update_and_rollbacks_with_its_boundary(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    """The old release's function handles the rollback. That of 0.8 would not publish a withdrawn address again."""
+    """The old release's function handles the rollback."""
     playground, world = release.playground, new_world(release.playground, "renamed")
     if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
@@ -346,8 +222,8 @@ def test_names_of_a_release_resolve_throughout_its_update_and_rollbacks_with_its
         assert playground.get_outputs(world.stack)["ClientEndpoints"] == endpoints
 
     for changes in ({"ClusterSize": "2"}, {"ClusterSize": "1"}, {"Members": "green"}):
-        # Since release 0.9, a shrink withdraws the leaving member's own name, and the rollback publishes it again.
-        withdraws_name = changes == {"ClusterSize": "1"} and release.number != "0.8.0"
+        # A shrink withdraws the leaving member's own name, and the rollback publishes it again.
+        withdraws_name = changes == {"ClusterSize": "1"}
         with (
             assert_names_always_resolve(playground, *(names[:-1] if withdraws_name else names)),
             world.inject_fault("lose", "Update Custom::EtcdCluster"),
@@ -357,18 +233,13 @@ def test_names_of_a_release_resolve_throughout_its_update_and_rollbacks_with_its
     with assert_names_always_resolve(playground, *names):
         assert playground.deploy(world.stack, {"Replace1": "green"}).ok
         assert_names_lead_to_the_machines()
-        seconds = world.resize(2, Replace2="green").seconds
-        # The boundary of release 0.8 denies GetChange, so the function waits a fixed time.
-        assert release.number != "0.8.0" or seconds > PROPAGATION_SECONDS
+        world.resize(2, Replace2="green")
         assert_names_lead_to_the_machines()
     assert playground.get_outputs(world.stack)["Warnings"] == "none"
     world.delete()
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "release", [OLDER_RELEASES[-1], LATEST_RELEASE], indirect=True, ids=files.get_archive_version
-)
 def test_events_find_their_turns_in_an_update_and_its_rollback_under_the_role_of_a_release(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
@@ -399,7 +270,6 @@ def test_events_find_their_turns_in_an_update_and_its_rollback_under_the_role_of
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [LATEST_RELEASE], indirect=True, ids=files.get_archive_version)
 def test_update_and_its_rollback_touch_no_instance_or_interface_of_a_blue_and_a_green_member(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
@@ -445,12 +315,7 @@ def exercise_command(shell: DocShell, world: World, command: str, client: str, s
     assert f"{size} of {size} members are healthy" in run("status")
 
 
-@pytest.mark.parametrize(
-    "release",
-    [pytest.param(LATEST_RELEASE, marks=pytest.mark.long)],
-    indirect=True,
-    ids=files.get_archive_version,
-)
+@pytest.mark.ci
 def test_this_command_works_on_the_last_release_and_its_command_works_on_this_one(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -471,23 +336,16 @@ def test_this_command_works_on_the_last_release_and_its_command_works_on_this_on
 
     machines, administrator = world.fingerprint_machines(), DocShell(world, tmp_path / "administrator")
     printed = administrator.run_commands([f"! {released_command} --stack {world.stack} deploy"])
-    assert f"this stack was deployed with release {read_version()}, and this is release" in printed
-    assert (playground.describe_stack(world.stack) or {})["StackStatus"] == "UPDATE_ROLLBACK_COMPLETE"
+    assert world.status in {"UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"}, printed
     assert (world.fingerprint_machines(), read_test_keys(world)) == (machines, {b"kept"})
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("older_part", ["command", "stack"])
-@pytest.mark.parametrize(
-    "release",
-    [archive for archive in files.list_release_archives() if files.get_archive_version(archive) == "0.16.0"],
-    indirect=True,
-    ids=files.get_archive_version,
-)
 def test_stopped_member_blocks_a_recovery_until_the_printed_command_gives_it_up(
     release: BuiltRelease, older_part: str, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    """Either the command or the stack is of the last release that has discarded such a member without a refusal."""
+    """Either the command or the stack is of the last release."""
     playground = release.playground
     world = new_world(playground, f"old{older_part}")
     if older_part == "command":
@@ -532,12 +390,6 @@ def test_stopped_member_blocks_a_recovery_until_the_printed_command_gives_it_up(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "release",
-    [archive for archive in files.list_release_archives() if files.get_archive_version(archive) == "0.14.0"],
-    indirect=True,
-    ids=files.get_archive_version,
-)
 def test_stack_without_keys_gets_one_after_its_update_and_keeps_its_role_and_agents(
     release: BuiltRelease, new_world: NewWorld, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
@@ -547,15 +399,10 @@ def test_stack_without_keys_gets_one_after_its_update_and_keeps_its_role_and_age
     put_key(world, b"kept")
     machines = world.fingerprint_machines()
 
-    assert "without a key first" in shell.run_commands([f"! etcd-resize deploy SnapshotKeyArn={key}"])
-    refused = playground.deploy(world.stack, {"ClusterSize": "1", "SnapshotKeyArn": key})
-    assert (refused.status, "without a key first" in refused.reason) == ("UPDATE_ROLLBACK_COMPLETE", True)
     shell.run_commands(
         ["etcd-resize snapshot", "etcd-resize deploy", f"etcd-resize deploy SnapshotKeyArn={key}"]
     )
     assert world.fingerprint_machines() == machines
-    foreign_key = key.replace(":000000000000:", ":222222222222:")
-    assert "run etcd-resize" in shell.run_commands([f"! etcd-resize deploy SnapshotCopyKeyArn={foreign_key}"])
 
     (snapshot,) = re.findall(r"s3://\S+\.db", shell.run_commands(["etcd-resize snapshot"]))
     shell.run_commands(["etcd-resize logs keyless-1", f"etcd-resize restore {snapshot} --yes"])
@@ -568,7 +415,6 @@ def test_stack_without_keys_gets_one_after_its_update_and_keeps_its_role_and_age
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [LATEST_RELEASE], indirect=True, ids=files.get_archive_version)
 def test_last_command_shows_the_refusal_for_an_unreadable_snapshot_and_its_copy_restores(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -596,7 +442,6 @@ def test_last_command_shows_the_refusal_for_an_unreadable_snapshot_and_its_copy_
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [LATEST_RELEASE], indirect=True, ids=files.get_archive_version)
 def test_stack_with_keys_keeps_its_members_and_data_in_an_update_and_a_rollback_under_its_own_role(
     release: BuiltRelease, new_world: NewWorld, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
@@ -642,40 +487,6 @@ def test_stack_with_keys_keeps_its_members_and_data_in_an_update_and_a_rollback_
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "release",
-    [archive for archive in files.list_release_archives() if files.get_archive_version(archive) == "0.15.0"],
-    indirect=True,
-    ids=files.get_archive_version,
-)
-def test_manual_repairs_a_stack_whose_snapshots_and_certificates_have_bucket_keys(
-    release: BuiltRelease, new_world: NewWorld, request: pytest.FixtureRequest, tmp_path: Path
-) -> None:
-    playground, world = release.playground, new_world(release.playground, "bucketkey")
-    shell = DocShell(world, tmp_path)
-    deploy_under_role_of_release(release, world, shell, request, SnapshotKeyArn=create_key(playground))
-    put_key(world, b"kept")
-    turn_on_bucket_keys(playground, playground.get_outputs(world.stack)["SnapshotsBucket"])
-    assert "kms:GenerateDataKey" in shell.run_commands(["! etcd-resize snapshot"])
-    world.resize(1, TlsAuthorities="1,2")  # The old release writes the certificates again, as in a renewal.
-    assert "kms:Decrypt" in shell.run_commands(["! etcd-resize status"])
-    machines = world.fingerprint_machines()
-
-    (snapshot_command,) = read_commands_inline("docs/earlier-releases.md", "etcd-resize snapshot")
-    shell.run_commands(["etcd-resize deploy", snapshot_command])
-    operator = DocShell(world, tmp_path / "operator").use_policy("on-call")
-    assert "1 of 1 members are healthy" in operator.run_commands(["etcd-resize status"])
-    assert "kept" in operator.run_commands(['eval "$(etcd-resize connect)"', "etcdctl get kept"])
-    assert world.fingerprint_machines() == machines
-    world.delete()
-
-
-@pytest.mark.parametrize(
-    "release",
-    [pytest.param(LATEST_RELEASE, marks=pytest.mark.long)],
-    indirect=True,
-    ids=files.get_archive_version,
-)
 def test_this_command_finishes_a_recovery_on_the_functions_of_the_last_release(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -702,50 +513,8 @@ def test_this_command_finishes_a_recovery_on_the_functions_of_the_last_release(
     assert (read_test_keys(world), world.get_machine(2).instance) == ({b"kept"}, survivor)
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        pytest.param(archive, marks=pytest.mark.long)
-        for archive in files.list_release_archives()
-        if "0.6.0" in archive.name
-    ],
-    indirect=True,
-    ids=files.get_archive_version,
-)
-def test_release_0_6_cannot_command_a_new_instance_but_can_replace_it(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
-) -> None:
-    """The template of 0.6 gets this release's number, because it refuses to be deployed over a higher one."""
-    playground, world = release.playground, new_world(release.playground, "return")
-    template = release.template.with_name("same-number.yaml")
-    document = json.loads(release.template.read_text())
-    document["Resources"]["Settings"]["Properties"]["Release"] = read_version()
-    template.write_text(json.dumps(document))
-    world.resize(1)
-    with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
-        etcd.put("kept", "a")
-    shell = DocShell(world, tmp_path)
-    shell.run_commands(["etcd-resize client add orders"])
-    credentials = read_issued_credentials(shell, "orders")
-
-    deployment = playground.deploy(world.stack, {"ClusterSize": "1"}, template=template)
-    assert deployment.ok, deployment.reason
-    assert "has not reached" in shell.run_commands(["! etcd-resize client revoke orders"])
-    assert try_credentials_on_each_member(credentials, world) == [True]
-
-    shell.run_commands(["etcd-resize replace return-1"])
-    assert try_credentials_on_each_member(credentials, world) == [False]
-    assert read_test_keys(world) == {b"kept"}
-
-
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "release",
-    [archive for archive in files.list_release_archives() if "0.7.0" in archive.name],
-    indirect=True,
-    ids=files.get_archive_version,
-)
-def test_cluster_that_has_migrated_with_release_0_7_imports_its_ca_after_the_update(
+def test_cluster_that_has_migrated_with_the_last_release_imports_its_ca_after_the_update(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:
     playground, world = release.playground, new_world(release.playground, "migrated")
@@ -765,10 +534,6 @@ def test_cluster_that_has_migrated_with_release_0_7_imports_its_ca_after_the_upd
             return old_id not in old.run_etcdctl("member", "list", endpoints=world.endpoints)
 
         wait_until(remove_old_member, "the old member is removed", interval=SLOW_POLL_INTERVAL_SECONDS)
-        # Release 0.7 could not undo an import, so the update and the import must be two deployments.
-        refused = playground.deploy(world.stack, {"ClusterSize": "2", "ExistingEndpoints": ""})
-        assert refused.status == "UPDATE_ROLLBACK_COMPLETE", refused
-        assert "first deploy the release with the previous ExistingEndpoints" in refused.reason
         assert playground.deploy(world.stack, {"ClusterSize": "2"}).ok
         world.resize(2, ExistingEndpoints="")
         assert world.fingerprint_machines() == machines
@@ -779,7 +544,6 @@ def test_cluster_that_has_migrated_with_release_0_7_imports_its_ca_after_the_upd
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [LATEST_RELEASE], indirect=True, ids=files.get_archive_version)
 def test_update_and_rollback_keep_the_email_subscription_and_fire_no_alarm(
     release: BuiltRelease, new_world: NewWorld, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
@@ -822,71 +586,6 @@ def test_update_and_rollback_keep_the_email_subscription_and_fire_no_alarm(
     world.delete()
 
 
-with_release_0_17 = pytest.mark.parametrize(
-    "release",
-    [archive for archive in files.list_release_archives() if "0.17.0" in archive.name],
-    indirect=True,
-    ids=files.get_archive_version,
-)
-
-
-@pytest.mark.long
-@with_release_0_17
-def test_update_from_release_0_17_turns_nothing_on_and_only_an_email_needs_a_newer_role(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
-) -> None:
-    playground, world = release.playground, new_world(release.playground, "unmailed")
-    shell, address = DocShell(world, tmp_path), "on-call@example.com"
-    deploy_under_role_of_release(release, world, shell, request)
-    machines = world.fingerprint_machines()
-
-    refusal = shell.run_commands([f"! etcd-resize deploy AlarmEmail={address}"])
-    assert "AlarmEmail" not in playground.get_stack_parameters(world.stack)
-    assert world.status == "UPDATE_COMPLETE"
-
-    shell.run_commands(["etcd-resize deploy"])
-    parameters = playground.get_stack_parameters(world.stack)
-    assert (parameters["RestartMembers"], parameters["AlarmEmail"]) == ("off", "")
-    assert playground.invoke_function(world.stack, "Watch/ClusterHealth")["healing"] == "off"
-    shell.run_commands(["etcd-resize deploy RestartMembers=on"])
-    assert playground.invoke_function(world.stack, "Watch/ClusterHealth")["healing"] == ""
-
-    # Other tools cannot refuse in advance, so their update rolls back.
-    playground.start_stack_update(world.stack, {"AlarmEmail": address})
-    assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_COMPLETE"
-    explanation = " ".join(shell.run_commands(["etcd-resize why"]).split())
-    assert re.search(r"sns:CreateTopic.*etcd-resize (--stack unmailed )?role\b", explanation), explanation
-
-    (update_role,) = re.findall("AlarmEmail: run (.+)", refusal)
-    shell.run_commands(
-        [update_role.replace("--stack unmailed ", ""), f"etcd-resize deploy AlarmEmail={address}"]
-    )
-    assert "AlarmEmailTopicArn" in playground.get_outputs(world.stack)
-    assert world.fingerprint_machines() == machines
-    world.delete()
-
-
-@pytest.mark.long
-@with_release_0_17
-def test_tags_that_the_role_of_release_0_17_may_not_pass_on_lead_to_its_update(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
-) -> None:
-    world = new_world(release.playground, "untagged")
-    shell, add_tag = DocShell(world, tmp_path), "etcd-resize deploy --tag team=orders"
-    deploy_under_role_of_release(release, world, shell, request)
-    machines = world.fingerprint_machines()
-
-    shell.run_commands([f"! {add_tag}"])
-    assert world.status == "UPDATE_ROLLBACK_COMPLETE"
-    explanation = " ".join(shell.run_commands(["etcd-resize why"]).split())
-    assert "cloudformation:TagResource" in explanation
-    assert re.search(r"etcd-resize (--stack untagged )?role\b", explanation), explanation
-
-    shell.deploy(["etcd-resize role", add_tag])
-    assert world.fingerprint_machines() == machines
-    world.delete()
-
-
 def begin_recovery(world: World, shell: DocShell, give_up_command: str) -> str:
     """Give up the only member, whose replacement then fails, and return its instance."""
     shell.run_commands(["etcd-resize snapshot"])
@@ -899,34 +598,6 @@ def begin_recovery(world: World, shell: DocShell, give_up_command: str) -> str:
 
 
 @pytest.mark.long
-@with_release_0_17
-def test_this_command_finishes_the_recoveries_of_release_0_17_and_keeps_a_returned_member(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
-) -> None:
-    playground, world = release.playground, new_world(release.playground, "halfway")
-    parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
-    assert playground.deploy(world.stack, parameters, template=release.template).ok
-    shell = DocShell(world, tmp_path)
-    released_command = install_released_command(release, tmp_path / "released")
-    give_up = f"{released_command} --stack halfway repair --give-up halfway-1 --yes"
-
-    put_key(world, b"kept")
-    assert "do not know" in shell.run_commands(["! etcd-resize restore --prefix k --before 1m --yes"])
-    begin_recovery(world, shell, give_up)
-    assert "1 of 1 members are healthy" in shell.run_commands(["etcd-resize repair --yes"])
-    assert read_test_keys(world) == {b"kept"}
-
-    instance = begin_recovery(world, shell, give_up)
-    playground.client("ec2").start_instances(InstanceIds=[instance])
-    world.wait_for_healthy_voters(1)
-    stop_members(world, [1])
-
-    assert "rescue-the-data-of-a-member" in shell.run_commands(["! etcd-resize repair --yes"])
-    assert world.get_machine(1).instance == instance
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("release", [LATEST_RELEASE], indirect=True, ids=files.get_archive_version)
 def test_this_command_finishes_a_recovery_of_the_last_one_whose_own_update_still_goes_through(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:

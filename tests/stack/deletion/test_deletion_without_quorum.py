@@ -9,14 +9,10 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from scripts.interface import files
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.checkout.releases import build_release, install_released_command
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
-
-LAST_RELEASE_WITHOUT_DATA_GATE = "0.16.0"
 
 
 def leave_silent_survivor(world: World, shell: DocShell) -> None:
@@ -51,28 +47,3 @@ def test_rebooted_survivor_is_saved_through_its_agent(
     restored = new_world(playground, "restored")
     restored.resize(1, RestoreFrom=f"s3://{bucket}/{upload['Key']}")
     assert read_test_keys(restored) == {b"kept"}
-
-
-def test_older_command_follows_the_refusal_for_a_silent_survivor(
-    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
-) -> None:
-    """That command's own forecast finds nothing wrong, so the refusal strikes it in the middle of the deletion."""
-    (archive,) = (
-        archive
-        for archive in files.list_release_archives()
-        if files.get_archive_version(archive) == LAST_RELEASE_WITHOUT_DATA_GATE
-    )
-    (tmp_path / "release").mkdir()
-    release = build_release(archive, playground, tmp_path / "release")
-    command = f"{install_released_command(release, tmp_path / 'command')} --stack silent delete --yes"
-    world = new_world(playground, "silent")
-    shell = DocShell(world, tmp_path / "shell")
-    leave_silent_survivor(world, shell)
-
-    printed = shell.run_commands([f"! {command}"])
-    assert "silent-2 may have newer data" in world.failure_reason
-    assert "     etcd-resize --stack silent delete --without-snapshot" in printed.splitlines()
-    assert world.list_termination_protected_members() == ["silent-2"]
-
-    shell.run_commands([f"{command} --without-snapshot"])
-    assert (world.machines, world.exists) == ([], False)

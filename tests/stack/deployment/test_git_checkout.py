@@ -16,7 +16,7 @@ from playground.client.local import Playground
 from playground.host.tools import TOOLS_DIR, find_sam
 from playground.host.waiting import wait_until
 from playground.load.world import World
-from scripts.interface import files
+from scripts.history import LATEST_RELEASE, read_release_files
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
@@ -36,7 +36,6 @@ resolve_s3 = true
 capabilities = "CAPABILITY_IAM CAPABILITY_AUTO_EXPAND"
 fail_on_empty_changeset = false
 """
-RELEASE_0_8 = next(path for path in files.list_release_archives() if path.name == "0.8.0.tar.gz")
 UP_TO_DATE_MESSAGE = "Stack etcd is up to date"
 ROLLBACK_TIMEOUT_SECONDS = 30
 
@@ -239,7 +238,7 @@ def test_sam_delete_spares_the_other_stack_of_a_samconfig_outside_the_clone(
 
 
 @pytest.mark.long
-def test_sam_of_make_build_and_the_samconfig_of_release_0_8_keep_working(
+def test_sam_of_make_build_and_the_samconfig_of_the_last_release_keep_working(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     ((*make_build_commands, create_command),) = read_command_blocks("CONTRIBUTING.md")[
@@ -255,7 +254,7 @@ def test_sam_of_make_build_and_the_samconfig_of_release_0_8_keep_working(
     desk = DocShell(world, tmp_path / "clone", origin)
     old_config = desk.folder / "old.toml"
     old_config.write_text(
-        files.read_archive_files(RELEASE_0_8)["samconfig.toml"] + PROD_ENVIRONMENT, encoding="utf-8"
+        read_release_files(LATEST_RELEASE)["samconfig.toml"] + PROD_ENVIRONMENT, encoding="utf-8"
     )
     plain_sam, deploy_old = shlex.quote(str(find_sam())), "deploy --config-file old.toml"
     (desk.folder / ".tools").symlink_to(TOOLS_DIR)

@@ -78,13 +78,13 @@ def test_disruptive_steps_exclude_each_other_but_a_dead_member_starts(
         result = playground.run_command("etcd-resize", *words, "--stack", "gate", timeout=300, check=False)
         return result.returncode, " ".join(result.stdout.split())
 
-    def store_lock_of_release_0_8(seconds: float) -> None:
+    def store_lock_without_owner(seconds: float) -> None:
         s3.put_object(Bucket=bucket, Key=key, Body=json.dumps({"until": time.time() + seconds}).encode())
 
     def read_lock_expiry() -> float:
         return float(json.load(s3.get_object(Bucket=bucket, Key=key)["Body"])["until"])
 
-    store_lock_of_release_0_8(900)
+    store_lock_without_owner(900)
     for words in (("restart", "gate-2"), ("defragment",)):
         status, output = run(*words)
         assert status, output
@@ -93,12 +93,12 @@ def test_disruptive_steps_exclude_each_other_but_a_dead_member_starts(
     status, output = run("restart", "gate-2")
     assert (status, "gate-2: healthy" in output) == (0, True), output
 
-    store_lock_of_release_0_8(0)
+    store_lock_without_owner(0)
     for words in (("restart", "gate-1", "gate-3"), ("defragment",)):
         status, output = run(*words)
         assert (status, "Warning: the lock" in output, read_lock_expiry()) == (0, False, 0), output
 
-    store_lock_of_release_0_8(900)
+    store_lock_without_owner(900)
     with ThreadPoolExecutor(1) as pool:
         shrink = pool.submit(world.resize, 2)
         wait_until(
@@ -108,7 +108,7 @@ def test_disruptive_steps_exclude_each_other_but_a_dead_member_starts(
             interval=SLOW_POLL_INTERVAL_SECONDS,
         )
         assert world.has_healthy_voters(3)
-        store_lock_of_release_0_8(0)
+        store_lock_without_owner(0)
         shrink.result()
     world.wait_for_healthy_voters(2)
     assert read_lock_expiry() == 0

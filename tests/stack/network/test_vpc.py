@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from playground.host.tools import ROOT
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.releases import build_release
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
@@ -127,23 +127,23 @@ def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """In release 0.4, the S3 endpoint is a resource of the stack, and the subnet decides on public addresses."""
-    subprocess.run(["tar", "-xf", ROOT / "tests/releases/0.4.0.tar.gz", "-C", tmp_path], check=True)
-    template, build = str(tmp_path / "template.yaml"), tmp_path / "build"
-    playground.run_command(
-        "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
-    )
+    release, bridge = (build_release(number, playground, tmp_path / number) for number in ("0.4.0", "0.19.0"))
     playground.delete_s3_endpoint()
     world = new_world(playground, "third")
     subnet, *_ = playground.nat_subnet_ids  # Release 0.4 calls AWS from this subnet.
     playground.client("ec2").modify_subnet_attribute(SubnetId=subnet, MapPublicIpOnLaunch={"Value": True})
     parameters = {"ClusterName": "third", "ClusterSize": "1", "SubnetIds": subnet, "TimeoutSeconds": "120"}
     parameters["RouteTableIds"] = playground.route_table_id
-    deployment = playground.deploy("third", parameters, template=build / "template.yaml")
+    deployment = playground.deploy("third", parameters, template=release.template)
     assert deployment.ok, deployment.reason
-    before = world.fingerprint_machines()
-    updated = playground.deploy("third", {"ClusterSize": "1"})
+
+    for changes in ({}, {"Members": "green"}):
+        updated = playground.deploy("third", {"ClusterSize": "1", **changes}, template=bridge.template)
+        assert updated.ok, updated.reason
+
+    updated = playground.deploy("third", {"ClusterSize": "1", "Members": "blue"})
     assert updated.ok, updated.reason
-    assert (world.fingerprint_machines(), list_public_address_flags(world)) == (before, [True])
+    assert list_public_address_flags(world) == [True]
     (endpoint,) = [endpoint for endpoint in playground._list_vpc_endpoints() if endpoint["RouteTableIds"]]
     assert endpoint["RouteTableIds"] == [playground.route_table_id]
 

@@ -73,9 +73,7 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
     playground.invoke_function("may", "Provider", {"renew": True})
     # The health check writes its history only if that has changed, and a scheduled check may have come first.
     playground.client("s3").delete_object(Bucket=bucket, Key="may/stacks/may/history.json")
-    playground.invoke_function(
-        "may", "ClusterHealth"
-    )  # This function forwards the call to the health function.
+    playground.invoke_function("may", "Watch/ClusterHealth")
     for action in ("snapshot", "defragment"):
         playground.invoke_function("may", "Watch/ClusterMaintenance", {"action": action})
     world.resize(1)

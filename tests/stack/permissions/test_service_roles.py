@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -17,7 +16,6 @@ from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.release_files import read_template_text
 from playground.client.local import Playground
 from playground.host.threads import StoppableThread
-from playground.host.tools import ROOT
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
@@ -176,7 +174,7 @@ def test_stack_of_sam_is_copied_and_recovered_in_another_region(
     assert operator.run_commands(read).endswith("copied\n")
 
 
-# Test that a stack of release 0.4, whose DNS records CloudFormation wrote, can adopt the service role.
+# Test that a stack that sam has created without a role can adopt the service role.
 
 
 STACK_NAME = "roled"
@@ -185,20 +183,11 @@ ROLE_REVISION_PATTERN = re.compile(r"(?<='etcd-resize:revision', Value: ')\d+")
 
 @pytest.mark.ci
 @pytest.mark.long
-def test_stack_of_release_0_4_adopts_the_role_and_keeps_its_dns_records(
+def test_stack_without_a_role_adopts_the_role_and_keeps_its_dns_records(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     world, fresh = new_world(playground, STACK_NAME), new_world(playground, "planned")
-    subnets = ",".join(playground.nat_subnet_ids)  # That release calls AWS from these subnets.
-    parameters = {
-        **world.timeout_parameters,
-        "ClusterName": STACK_NAME,
-        "ClusterSize": "2",
-        "SubnetIds": subnets,
-    }
-    deployment = playground.deploy(STACK_NAME, parameters, template=build_release_0_4(playground, tmp_path))
-    assert deployment.ok, deployment.reason
-    assert find_dns_record_owners(playground) == {"1": {"Names"}, "2": {"Names"}}
+    world.resize(2)
     desk = DocShell(world, tmp_path / "desk")
 
     create_old_role(playground)
@@ -217,7 +206,6 @@ def test_stack_of_release_0_4_adopts_the_role_and_keeps_its_dns_records(
     desk.run_commands(["etcd-resize deploy ClusterSize=3"])
     assert get_service_role_name(playground) == "etcd-resize"
     assert before.items() <= world.fingerprint_machines().items()
-    assert find_dns_record_owners(playground) == {"1": {"Names"}, "2": {"Names"}, "3": {"PublishedNames"}}
 
     create_old_role(playground)  # This happens after `sam deploy` without `etcd-resize role`.
     advice = f"Next: etcd-resize --stack {STACK_NAME} role"
@@ -235,7 +223,6 @@ def test_stack_of_release_0_4_adopts_the_role_and_keeps_its_dns_records(
     )
     with assert_members_keep_dns_names(playground, 3):
         desk.run_commands(["etcd-resize replace --all"])
-    assert find_dns_record_owners(playground) == {number: {"PublishedNames"} for number in "123"}
     addresses = {machine.name: [machine.address] for machine in world.machines}
     assert {
         name.partition(".")[0]: actual for name, actual in read_member_records(playground).items()
@@ -247,18 +234,6 @@ def test_stack_of_release_0_4_adopts_the_role_and_keeps_its_dns_records(
     desk.run_commands(["etcd-resize deploy StabilizationSeconds=1"])
     assert get_service_role_name(playground) == "own", "a stack with a role of the user keeps it"
     world.delete()
-
-
-def build_release_0_4(playground: Playground, folder: Path) -> Path:
-    """Build release 0.4 with ``sam build``, and return the path of its template."""
-    release, build = folder / "release", folder / "build"
-    release.mkdir()
-    subprocess.run(["tar", "-xf", ROOT / "tests/releases/0.4.0.tar.gz", "-C", release], check=True)
-    template = str(release / "template.yaml")
-    playground.run_command(
-        "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
-    )
-    return build / "template.yaml"
 
 
 def create_old_role(playground: Playground) -> None:
@@ -299,15 +274,6 @@ def list_change_sets(world: World) -> set[str]:
         return set()
     summaries = world.playground.client("cloudformation").list_change_sets(StackName=world.stack)["Summaries"]
     return {change_set["ChangeSetName"] for change_set in summaries}
-
-
-def find_dns_record_owners(playground: Playground) -> dict[str, set[str]]:
-    """Return the resources that write each member's DNS records, by member number."""
-    resources = defaultdict[str, set[str]](set)
-    for name in playground.get_physical_ids(STACK_NAME):
-        if candidate := re.fullmatch(r"Member(\d)/(\w*Names)", name):
-            resources[candidate[1]].add(candidate[2])
-    return dict(resources)
 
 
 def read_member_records(playground: Playground) -> dict[str, list[str]]:

@@ -36,7 +36,8 @@ def test_no_instance_joins_if_one_of_the_new_instances_fails(
         failed = world.deploy(7)
     assert (failed.ok, failed.status) == (False, "UPDATE_ROLLBACK_COMPLETE")
     assert f"seventh-7 could not install etcd: {NO_PACKAGE_ERROR}" in failed.reason
-    assert failed.reason in playground.run_command("sh", "scripts/why.sh", "seventh", timeout=180).stdout
+    explanation = playground.run_command("etcd-resize", "--stack", "seventh", "why", timeout=180).stdout
+    assert NO_PACKAGE_ERROR in " ".join(explanation.split())
     assert len([event for event in world.event_summaries if event.startswith("start ")]) == 7
     assert world.read_membership_changes_from_etcd_log() == members, "nobody was ever added"
     assert world.fingerprint_machines() == before

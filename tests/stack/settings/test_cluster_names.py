@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -16,7 +15,6 @@ from etcd_resize.certificates import pki
 from etcd_resize_cli.access import connection
 from etcd_resize_cli.cloud.cloudformation import stacks
 from etcd_resize_cli.cloud.session.account import Account
-from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
@@ -139,24 +137,6 @@ def test_renaming_the_cluster_is_refused_and_rolled_back(world: World) -> None:
     assert refused.reason == "ClusterName cannot be changed: set it to named again"
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
     assert world.fingerprint_machines() == before
-
-
-@pytest.mark.long
-def test_functions_can_be_invoked_by_their_names_from_release_0_2(
-    playground: Playground, world: World
-) -> None:
-    invoke = ("sam", "remote", "invoke", "ClusterHealth", "--stack-name", world.stack)
-    output = playground.run_command(*invoke, timeout=120).stdout
-    now = playground.invoke_function(world.stack, "Watch/ClusterHealth")
-    assert json.loads(output[output.index("{") :]).keys() == now.keys()
-    assert playground.get_physical_ids(world.stack)["ClusterMaintenance"] == "named-maintenance"
-    assert playground.invoke_function(world.stack, "ClusterMaintenance", {"action": "snapshot"})
-    failures = []
-    for function in ("ClusterMaintenance", "Watch/ClusterMaintenance"):
-        with pytest.raises(PlaygroundError) as caught:
-            playground.invoke_function(world.stack, function, {"action": "dance"})
-        failures.append(str(caught.value).partition("failed: ")[2])
-    assert failures[0] == failures[1] != ""
 
 
 @pytest.mark.long

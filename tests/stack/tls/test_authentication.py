@@ -210,7 +210,7 @@ def enable_auth(desk: DocShell) -> str:
     Unlike on the page, the password contains special characters, which logs may encode in several ways.
     """
     _, _, enable_auth_commands = read_command_blocks("docs/guides/etcd-auth.md")["Enable authentication"]
-    (check_certificate_commands,) = read_command_blocks("docs/earlier-releases.md")[
+    (check_certificate_commands,) = read_command_blocks("docs/guides/etcd-auth.md")[
         "Shared certificate with a common name"
     ]
     create_secret_commands, deploy_user_commands, _ = read_command_blocks("docs/guides/etcd-auth.md")[

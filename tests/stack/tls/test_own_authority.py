@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -27,7 +26,6 @@ CREATE_CA = (
     "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=theirs -days 3650"
     " -addext keyUsage=critical,keyCertSign,cRLSign -keyout ca-key.pem -out plain.pem"
 )
-SAVE_WITH_TEXT = "openssl x509 -in plain.pem -text >ca.pem"
 SAVE_WITH_KEY = (
     "openssl pkcs12 -export -in plain.pem -inkey ca-key.pem -passout pass: |"
     " openssl pkcs12 -nodes -passin pass: >ca.pem"
@@ -57,7 +55,7 @@ def deploy_release(release: BuiltRelease, world: World, **parameters: str) -> De
 
 
 def read_search_commands() -> list[list[str]]:
-    return read_command_blocks("docs/earlier-releases.md")["Find a published CA key"]
+    return read_command_blocks("docs/guides/tls.md")["Find a published CA key"]
 
 
 def find_bucket(shell: DocShell, world: World) -> str:
@@ -108,35 +106,3 @@ def test_new_cluster_publishes_no_key(playground: Playground, new_world: NewWorl
     ((_, deploy_command),) = read_command_blocks("docs/guides/tls.md")["Use your own CA"]
     shell.deploy([f"{deploy_command} ClusterName=combined ClusterSize=1 …"], {"my-bucket": world.stack})
     assert search_bucket(shell, world) == [("clean", "client"), ("clean", "userdata")]
-
-
-def test_update_from_release_0_12_ends_a_pending_rotation_without_a_restart(
-    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
-) -> None:
-    playground, world = release.playground, new_world(release.playground, "described")
-    shell, s3 = DocShell(world, tmp_path), playground.client("s3")
-    upload_ca(shell, world, SAVE_WITH_TEXT)
-    assert deploy_release(release, world).ok
-    bucket, state_key = find_bucket(shell, world), "described/stacks/described/state.json"
-
-    def read_object(key: str) -> bytes:
-        return bytes(s3.get_object(Bucket=bucket, Key=key)["Body"].read())
-
-    def count_restarts() -> int:
-        return len(re.findall("plan: [^:]+: restart ", shell.run_commands(["etcd-resize logs"])))
-
-    # The rollback of a rotation leaves this state, but only after its restarts have used up the function's time.
-    pending = {**json.loads(read_object(state_key)), "between": True, "settled": False}
-    s3.put_object(Bucket=bucket, Key=state_key, Body=json.dumps(pending).encode())
-    assert read_object("described/client/ca.pem") == (tmp_path / "ca.pem").read_bytes()
-    record_key = s3.list_objects_v2(Bucket=bucket, Prefix="described/members/")["Contents"][0]["Key"]
-    record_with_user_data = read_object(record_key)
-
-    update = playground.deploy(world.stack, {"ClusterSize": "1"})
-    assert update.ok, update.reason
-    assert read_object("described/client/ca.pem") == (tmp_path / "plain.pem").read_bytes()
-    assert read_object(record_key) == record_with_user_data
-    assert not json.loads(read_object(state_key)).get("between")
-    assert count_restarts() == 0
-    world.resize(1, TlsAuthorities="1,2")
-    assert count_restarts() == 1

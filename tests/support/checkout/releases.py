@@ -40,7 +40,9 @@ class BuiltRelease:
 
 def build_release(number: str, playground: Playground, folder: Path) -> BuiltRelease:
     """Extract a release into ``folder``, and build it with sam."""
+    folder.mkdir(exist_ok=True)
     extract_release(number, folder)
+
     template, build = str(folder / "template.yaml"), folder / "build"
     playground.run_command(
         "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
