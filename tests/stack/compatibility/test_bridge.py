@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.long]
 
 NewWorld = Callable[[Playground, str], World]
 
-INSTALL_COMMAND_PATTERN = re.compile(r'python3 -m venv .*"')
+INSTALL_COMMAND_PATTERN = re.compile(r'python3 -m venv [^"]*"[^"]*"')
 BRIDGE_COMMAND_PATTERN = re.compile(r"~/\S+/bin/etcd-resize\b")
 RELEASE_WITHOUT_AGENT = "0.2.0"
 """Its instances get everything from the UserData, so it needs machines that really boot."""
@@ -143,8 +143,8 @@ def test_old_stack_is_refused_and_keeps_its_keys_on_the_way_over_the_bridge(
     if release.version < (0, 17):
         reason = attempt_refused_update(world)
         assert f"{name}-1" in reason
-        (replace_command,) = re.findall(r"\S*etcd-resize [^,.:()]*replace --all", reason)
-        shell.run_verbatim([set_home, replace_command], answers=f"{name}\n")
+        (replace_command,) = re.findall(r"run (etcd-resize replace .*--all)", reason)
+        shell.run_verbatim([replace_command], answers=f"{name}\n")
         machines = world.fingerprint_machines()
 
     shell.run_commands(["etcd-resize deploy"], answers=f"{name}\n")
