@@ -95,11 +95,10 @@ def list_new_interface_entries(known_names: Collection[str], release: files.File
     make_commands = "\n".join(re.findall(r"\bmake [^\n`]*", pages))
     documented = {f"make target {target}" for target in re.findall(r"\bmake ([a-z-]+)", make_commands)}
     documented |= {f"make variable {variable}" for variable in re.findall(r"\b([A-Z_]+)=", make_commands)}
-    present = extract_declared_names(release) | {
-        f"script file scripts/{script}": NO_CONDITIONS for script in sorted({*scripts})
-    }
-    for name, conditions in present.items():
-        if name not in known_names and (name in documented or not name.startswith("make ")):
+    documented |= {f"script file scripts/{script}" for script in scripts}
+
+    for name, conditions in extract_declared_names(release).items():
+        if name not in known_names and (name in documented or not name.startswith(("make ", "script "))):
             yield " if ".join([name, *sorted(conditions)])
 
 

@@ -129,7 +129,11 @@ def _respond(stack_status: str, operation: str, request: Mapping[str, Any]) -> A
         "LaunchTime": datetime.fromtimestamp(0, UTC),
         "Tags": format_tags(tags),
     }
-    resources = {"Cluster": {"Type": "Custom::EtcdCluster"}, "Provider": {"Type": "AWS::Lambda::Function"}}
+    resources = {
+        "Settings": {"Type": "Custom::EtcdSettings"},
+        "Cluster": {"Type": "Custom::EtcdCluster"},
+        "Provider": {"Type": "AWS::Lambda::Function"},
+    }
     responses = {
         "DescribeStacks": {"Stacks": [stack]},
         "DescribeStackEvents": {"StackEvents": [event]},
