@@ -275,7 +275,7 @@ def _wait_until_healthy(
 
     def find_start() -> PendingStart | None:
         assessment = assess_cluster(fetch_health_report(account, stack))
-        # An agent that is still silent shows that the instance has not booted. Early releases report no agents.
+        # A silent agent shows that the instance has not booted, unless the report has no evidence at all.
         silent = {
             member.address
             for member in assessment.members

@@ -421,9 +421,9 @@ def _may_be_sound(member: AssessedMember, situation: Situation) -> bool:
 def check_join_obstacles(situation: Situation) -> Iterator[Finding]:
     """Report the settings with which a new member could not join.
 
-    The functions of release 0.8 and earlier do not report these, so an outdated ``EtcdVersion`` is also detected
-    here. It returns from a file of parameters, or when an upgrade fails after the old members have left. Such an
-    upgrade can also leave the recorded version outdated, which new members may get if no parameter selects one.
+    An upgrade that fails after the old members have left rolls back ``EtcdVersion`` and the recorded version. The
+    functions do not check the recorded version, and check neither while the stored state lists no members, so both
+    are also compared with the running version here.
     """
     yield from (Finding.from_problem(problem, Severity.WARNING) for problem in situation.placement_problems)
     if problems := situation.report.select_problems("join"):

@@ -124,8 +124,8 @@ def _describe_logins(summary: LeaseSummary | None, *, had_users: bool, is_new_st
     """Yield the line that says which clients must be restarted, unless authentication is known to be disabled.
 
     etcd's token contains the raft index of the login, and etcd waits for that index before it checks the token. The
-    agent raises the restored index, so that old tokens fail at once. But older agents do not, and the instance that
-    starts the new cluster is chosen only after the confirmation, so the advice does not rely on that.
+    agent raises the restored index, so that old tokens fail at once. But the preview does not say which agent starts
+    the new cluster, or whether that agent can raise the index, so the advice does not rely on that.
     """
     auth_enabled = summary.auth_enabled if summary else None
     if auth_enabled is False and not had_users:

@@ -35,9 +35,6 @@ from etcd_resize_cli.repair.restore.session import RestoreSession
 from etcd_resize_cli.repair.restore.temporary_copies import describe_remaining_copy
 
 RESUME_ADVICE = "Keys that are already restored stay. To restore the others, run the same command again."
-OLD_FUNCTIONS_TEXT = (
-    "the stack's functions do not know --before, so no key was written: run etcd-resize deploy first"
-)
 
 
 class _MissingStateError(Exception):
@@ -173,16 +170,12 @@ class PrefixRestoreRun:
     def compare_keys(self, snapshot: str) -> PrefixComparison:
         """Compare the cluster with the selected keys. Raise CommandError if no snapshot has the state at their time."""
         with self._console.status("checking the cluster"):
-            if self._selection.before_revision is not None:
-                self._session.begin_history()
             response = send_request(self._account, self._stack, self._request)
         empty_plan = response["Plan"]
 
         before = self._selection.before
         if before is None:
             return self._compare_with_snapshot(snapshot, empty_plan)
-        if "RecoveredAt" not in response:
-            raise CommandError(OLD_FUNCTIONS_TEXT)
 
         self._console.print(
             f"Looking for the keys as they were before {point_in_time_texts.format_time(before)}"
@@ -265,8 +258,10 @@ class PrefixRestoreRun:
 
                 plan = response["Plan"]
                 if (request.before or request.before_revision is not None) and not plan.recorded_time:
-                    # An update of the stack has rolled back meanwhile.
-                    raise CommandError(OLD_FUNCTIONS_TEXT)
+                    # Such a plan would restore the state at the end of the snapshot.
+                    raise CommandError(
+                        "the stack's functions have ignored --before, so no key was written: run etcd-resize status"
+                    )
                 if plan.next_key is None:
                     return PrefixComparison(snapshot, plan, response["Obstacle"])
                 if compared := sum(tally.count for tally in plan.tallies.values()):

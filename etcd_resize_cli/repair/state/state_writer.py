@@ -43,8 +43,8 @@ class StateWriter:
     def valid_state_version_id(self) -> str:
         """Return the S3 version ID of the newest state.json that belongs to this stack and lists any members.
 
-        Return an empty string if there is no such version. Releases before 0.5 wrote an empty state when they
-        deleted a stack whose state was missing.
+        Return an empty string if there is no such version. The bucket can hold a state without members, which releases
+        before 0.5 stored when they deleted a stack whose state was missing.
         """
         for version, content in self._objects.iter_json_versions(f"{self._prefix}/state.json"):
             state = from_dict(State, content, f"{self._prefix}/state.json")

@@ -12,7 +12,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.health.history import MemberHistory
-from etcd_resize.model.instance_status import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
+from etcd_resize.model.instance_status import UNKNOWN, UNREACHABLE
 from etcd_resize.model.membership import Health
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
@@ -72,9 +72,8 @@ def run_status(world: MonitoredStack, *instances: MemberInstance) -> tuple[str, 
         ),
         ({"state": UNREACHABLE}, "does not answer either, so the cause is unknown", RESTART),
         ({"state": UNKNOWN}, "no usable answer, so the cause is unknown", RESTART),
-        ({"state": UNKNOWN, "last_message": "mktemp: No space left on device"}, "its disk is full", REPLACE),
         ({"state": UNKNOWN, "last_message": "cannot read /d: Input/output error"}, "its disk fails", RESTART),
-        ({"protocol": LEGACY_PROTOCOL, "last_message": "main.go:31"}, "the cause is unknown", RESTART),
+        ({"last_message": "main.go:31"}, "the cause is unknown", RESTART),
     ],
 )
 def test_cause_of_one_dead_member_decides_between_restart_and_replacement(
@@ -323,14 +322,6 @@ def test_report_is_made_even_if_its_history_cannot_be_read_or_written(
     for name in ("read_health_history", "write_health_history"):
         monkeypatch.setattr(world.bucket, name, refuse)
     assert world.build_health_report().state == "healthy"
-
-
-@pytest.mark.parametrize("error", ["request is too large", "no space left on device"])
-def test_unredacted_message_of_an_old_agent_is_not_quoted(world: MonitoredStack, error: str) -> None:
-    world.stop_etcd(2, protocol=LEGACY_PROTOCOL, last_message=f'put key:"/customers/alice": {error}')
-    report = serialize_report(world.build_health_report())
-    assert report["causes"]
-    assert "alice" not in str(report)
 
 
 def test_member_that_exits_during_the_check_is_not_called_a_broken_network(

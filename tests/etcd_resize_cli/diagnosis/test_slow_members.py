@@ -127,7 +127,7 @@ def test_leader_is_not_blamed_for_the_faults_of_a_follower(
 @pytest.mark.parametrize(
     "leader_evidence",
     [
-        pytest.param(None, id="report of an older release"),
+        pytest.param(None, id="no evidence"),
         pytest.param({"slow_fsyncs": None}, id="unknown count"),
         pytest.param({"slow_fsyncs": 2}, id="too few slow fsyncs for a warning"),
     ],

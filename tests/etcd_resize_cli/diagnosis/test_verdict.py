@@ -123,11 +123,6 @@ def test_new_finding_reaches_every_view(
     assert_views_agree(render_views(parse_situation(REPORT)), headline)
 
 
-def test_unfenced_instance_also_stays_among_the_warnings(render_views: ViewRenderer) -> None:
-    document = render_views(UNFENCED).document
-    assert document["problems"][0] in document["warnings"]
-
-
 def test_only_the_json_is_degraded_while_a_member_joins(render_views: ViewRenderer) -> None:
     report = build_health_report(
         *MEMBERS[:2], build_member(3, learner=True), problems=build_problems("learner", "3")

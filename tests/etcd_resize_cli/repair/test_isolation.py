@@ -357,46 +357,21 @@ def test_failed_upload_keeps_the_stopped_member_protected() -> None:
     assert world.list_saved_members() == ["etcd-1"]
 
 
-def build_release_0_8_document(world: DivergingStack) -> dict[str, Any]:
-    report = check_cluster_health(world.stack(), read_only=True)
-    assert report
-    document = serialize_report(report)
-    del document["divergences"]
-    findings = document["findings"]
-    findings["problems"] = [problem for problem in findings["problems"] if problem["kind"] != "split"]
-    return document
-
-
-def test_command_warns_of_a_forced_member_in_a_stack_of_release_0_8() -> None:
+def test_command_warns_of_a_forced_member_if_the_others_cannot_be_compared() -> None:
     world = DivergingStack()
     world.force_first_member()
-    situation = parse_situation(build_release_0_8_document(world), world.observe().instances)
+    for number in (2, 3):
+        world.get_host(number).is_firewalled = True
+    world.synchronize()
+    report = check_cluster_health(world.stack(), read_only=True)
+    assert report
+    situation = parse_situation(serialize_report(report), world.observe().instances)
 
-    (finding,) = diagnose_problems(situation)
+    remedies = "\n".join(finding.remedy for finding in diagnose_problems(situation))
 
-    assert not finding.actions
-    assert "etcd-2, etcd-3 may have newer data" in finding.remedy
+    assert not situation.report.divergences
+    assert "etcd-2, etcd-3 may have newer data" in remedies
     assert "etcd-2, etcd-3 may have writes" in next(describe_data_risk(situation.report))
-
-
-def test_command_blames_no_firewall_for_a_split_in_a_stack_of_release_0_8() -> None:
-    world = DivergingStack()
-    text = (
-        "the endpoints belong to different clusters: http://10.0.0.2:2379 to bad, http://10.0.0.3:2379 to abc"
-    )
-    problem = {"kind": "refused", "text": text, "remedy": "set ExistingEndpoints to those of one cluster"}
-    document = build_release_0_8_document(world) | {
-        "state": "unavailable",
-        "has_quorum": False,
-        "members": [],
-    }
-    situation = parse_situation(document | {"findings": {"problems": [problem]}}, world.observe().instances)
-
-    (finding,) = diagnose_problems(situation)
-
-    assert finding.text == "the endpoints belong to different clusters: etcd-1 to bad, etcd-2 to abc"
-    assert not finding.actions
-    assert "ExistingEndpoints" not in finding.remedy
 
 
 def test_rollback_of_a_completed_growth_is_not_refused_for_a_diverged_member() -> None:

@@ -139,9 +139,7 @@ def test_commands_show_the_failure_and_exit_with_zero(
     assert "the last snapshot failed" in capsys.readouterr().out
 
 
-def test_failure_is_forgotten_if_the_job_is_off_or_its_release_logs_no_success(
-    stack: LoggedStack, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failure_is_forgotten_if_the_job_is_off(stack: LoggedStack, monkeypatch: pytest.MonkeyPatch) -> None:
     stack.invoke("upkeep", UPKEEP, is_denied=True)
     stack.invoke("check", {}, is_denied=True)
     assert stack.judge(scheduled_jobs=[]).findings == []

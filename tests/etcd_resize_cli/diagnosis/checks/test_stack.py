@@ -137,17 +137,16 @@ DEFAULTS = {"AlarmEmail": "", "AlarmTopicArn": "", "RestartMembers": "off", "Hea
             DEFAULTS | {"AlarmEmail": ADDRESS, "RestartMembers": "on"},
             "Dead members stay down (automatic restarts need 3 members).",
         ),
-        (
-            {"AlarmTopicArn": "", "HealAfterMinutes": "0"},
-            "Nobody gets the alarms (set AlarmTopicArn), and dead members stay down (set HealAfterMinutes).",
-        ),
     ],
 )
 def test_unused_safeguards_get_one_line_that_changes_nothing_else(
     parameters: dict[str, str], line: str
 ) -> None:
-    quiet, plain = (create_account(**values).run("etcd-resize status") for values in (parameters, {}))
-    assert (quiet.stdout, quiet.stderr, quiet.exit_status) == (f"{plain.stdout}\n{line}\n", plain.stderr, 0)
+    terminal = create_account(**parameters).run("etcd-resize status")
+
+    headline, _table, notice = terminal.stdout.split("\n\n")
+    assert headline.startswith("etcd is fine")
+    assert (notice, terminal.stderr, terminal.exit_status) == (f"{line}\n", "", 0)
     assert read_warnings(create_account(**parameters)) == []
 
 
@@ -167,12 +166,13 @@ def test_either_parameter_ends_each_half_of_the_line(
 
 @pytest.mark.parametrize("denial", [ACCESS_DENIED, build_error("AuthorizationError", "not authorized", 403)])
 def test_status_prints_nothing_new_if_it_may_not_read_the_topic(denial: Exception) -> None:
-    account = create_account(AlarmTopicArn=TOPIC)
-    account.responses["get_topic_attributes"] = denial
-    assert account.run("etcd-resize status").output == create_account().run("etcd-resize status").output
-    account = create_email_account(UNCONFIRMED)
-    account.responses["get_topic_attributes"] = denial
-    assert account.run("etcd-resize status").output == create_account().run("etcd-resize status").output
+    subscribed = create_account(AlarmTopicArn=TOPIC)
+    subscribed.sns.topics[TOPIC] = SUBSCRIBED
+    expected = subscribed.run("etcd-resize status").output
+
+    for account in (create_account(AlarmTopicArn=TOPIC), create_email_account(UNCONFIRMED)):
+        account.responses["get_topic_attributes"] = denial
+        assert account.run("etcd-resize status").output == expected
 
 
 def test_outage_of_sns_leaves_the_topic_unknown() -> None:

@@ -135,15 +135,6 @@ def test_failed_upload_fails_the_command(logs: MemberLogs, capsys: pytest.Captur
     assert capsys.readouterr().err == "it does not answer\n"
 
 
-def test_functions_of_an_earlier_release_are_not_invoked(
-    account: FakeAccount, logs: MemberLogs, capsys: pytest.CaptureFixture[str]
-) -> None:
-    del account.cloudformation.find_stack("etcd").outputs["MemberLogs"]
-    assert main(["logs", "etcd-2"]) == 1
-    assert "this stack runs an earlier release" in capsys.readouterr().err
-    assert account.list_requests("invoke") == []
-
-
 @pytest.mark.parametrize("data", [b"not gzip", gzip.compress(b"line\n" * 100, mtime=0)[:-12]])
 def test_damaged_log_is_reported(logs: MemberLogs, data: bytes, capsys: pytest.CaptureFixture[str]) -> None:
     logs.set_current_log(b"")

@@ -26,7 +26,6 @@ BARE_REPETITION_PATTERN = re.compile(
 TRANSIENT_ERRORS = {"Rate exceeded", "sufficient … capacity in the Availability Zone"}
 """The first pattern of each cause that passes by itself."""
 FUNCTIONS_THAT_ADVISE_DELETION = {
-    "compatibility/takeover.py": "It names another stack, which has only one member of the cluster.",
     "errors.py": "It defines the remedy for a failed deletion.",
     "planning/deletion/deletion_plan.py": "It finishes a deletion.",
     "planning/network/vpc.py": "It refuses the creation of a top-level stack.",

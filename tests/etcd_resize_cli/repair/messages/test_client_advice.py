@@ -124,7 +124,7 @@ def test_clients_with_passwords_must_be_restarted(describe: Describe) -> None:
 
 
 @before_and_after
-def test_summary_of_release_0_6_requires_the_order_and_leaves_the_rest_unknown(describe: Describe) -> None:
+def test_incomplete_summary_requires_the_order_and_leaves_the_rest_unknown(describe: Describe) -> None:
     scopes = [f"/service/db{number}/" for number in range(10, 35)]
     text = "\n".join(describe(from_dict(LeaseSummary, {"revoked": 1, "patroni": scopes})))
     assert "/service/db29/ and 5 more" in text

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.probes.key_values import decode_key
 from etcd_resize.model.recovery.prefix_restore import (
@@ -107,50 +106,17 @@ def test_snapshot_must_be_one_object_in_s3(capsys: pytest.CaptureFixture[str], s
     assert "needs the URI of one snapshot" in capsys.readouterr().err
 
 
-def test_earlier_release_is_told_to_deploy_first(
-    function: ScriptedFunction, capsys: pytest.CaptureFixture[str]
-) -> None:
-    function.responses = [InvalidRequest("not an event of CloudFormation")]
-    assert main([*RESTORE, "--prefix", "/a/", "--yes"]) == 1
-    assert "this stack runs an earlier release" in capsys.readouterr().err
-
-
-def test_functions_that_would_ignore_the_time_neither_compare_nor_take_a_snapshot(
-    account: FakeAccount, function: ScriptedFunction
-) -> None:
-    function.responses = [BEGUN]
-    terminal = account.run("etcd-resize restore --prefix /a/ --before 20m --yes")
-    assert (terminal.exit_status, "do not know --before" in terminal.stderr) == (1, True)
-    assert function.requests[-1]["action"] == "begin"
-    assert not account.list_requests("copy_object")
-
-
-@pytest.mark.parametrize("line", ["history", "restore s3://bucket/monday.db --prefix /a/ --before r5 --yes"])
-def test_functions_that_do_not_know_revisions_get_no_other_request(
-    account: FakeAccount, function: ScriptedFunction, line: str
-) -> None:
-    refusal = "the stack's functions do not understand this request: run etcd-resize deploy first"
-    function.responses = [{}, {"Refused": refusal}]
-
-    terminal = account.run(f"etcd-resize {line}")
-
-    assert (terminal.exit_status, terminal.error) == (1, refusal)
-    assert [request["action"] for request in function.requests] == ["create-secret", "begin-history"]
-    assert function.requests[-1]["prefix"]
-    assert not account.list_requests("copy_object")
-
-
 @pytest.mark.parametrize("revision", ["r0", "r5"])
 def test_no_key_is_written_if_the_comparison_has_ignored_the_revision(
     account: FakeAccount, function: ScriptedFunction, revision: str
 ) -> None:
-    function.responses = [{}, {"RecoveredAt": 0}, BEGUN, COMPARED]
+    function.responses = [{}, BEGUN, COMPARED]
 
     terminal = account.run(
         f"etcd-resize restore s3://bucket/monday.db --prefix /a/ --before {revision} --yes"
     )
 
-    assert (terminal.exit_status, "do not know --before" in terminal.stderr) == (1, True)
+    assert (terminal.exit_status, "have ignored --before" in terminal.stderr) == (1, True)
     assert function.requests[-1]["action"] == "compare"
 
 
@@ -186,12 +152,12 @@ def test_refusal_says_where_the_copy_of_the_snapshot_is(
     assert f"remains at s3://{copy['Bucket']}/{copy['Key']} until it expires" in terminal.stdout
 
 
-def test_no_key_is_written_if_the_functions_are_rolled_back_before_the_comparison(
+def test_no_key_is_written_if_the_comparison_has_ignored_the_time(
     function: ScriptedFunction, capsys: pytest.CaptureFixture[str]
 ) -> None:
     function.responses = [{}, {**BEGUN, "RecoveredAt": 0}, COMPARED]
     assert main([*RESTORE, "--prefix", "/a/", "--before", "20m", "--yes"]) == 1
-    assert "do not know --before" in capsys.readouterr().err
+    assert "have ignored --before" in capsys.readouterr().err
     assert function.requests[-1]["action"] == "compare"
 
 

@@ -86,12 +86,15 @@ def test_dry_run_reports_a_copy_that_it_cannot_delete(operation: str, response: 
     assert (terminal.exit_status, f"remains at {copy} until it expires" in terminal.output) == (0, True)
 
 
-def test_dry_run_reports_the_edited_copy_that_older_functions_share_between_runs() -> None:
+def test_dry_run_deletes_the_copy_that_the_function_has_edited() -> None:
     world, account, uri = create_cluster()
-    world.bucket.surveys[uri] = LeaseSummary(revoked=1)  # The fake bucket always uses a shared folder.
+    world.bucket.surveys[uri] = LeaseSummary(revoked=1)
+
     output = account.run(f"etcd-resize restore {uri} --dry-run").output
-    (edited_copy,) = list_copies(world)
-    assert f"remains at {edited_copy} until it expires" in output
+
+    assert "1 are revoked" in output
+    assert "remains at" not in output
+    assert list_copies(world) == []
 
 
 def test_refused_restore_reports_each_copy() -> None:

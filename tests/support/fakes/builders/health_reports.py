@@ -15,13 +15,19 @@ from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from tests.support.fakes.builders.situations import parse_situation
 
 GIB = 1024**3
-UNREACHABLE = {"healthy": False, "leader": False, "version": "", "problem": "cannot be reached"}
+UNREACHABLE = {
+    "healthy": False,
+    "reachable": False,
+    "leader": False,
+    "version": "",
+    "problem": "cannot be reached",
+}
 SLOW_READ = {"read_seconds": 0.9}
 
 
 def build_member(number: int, **overrides: Any) -> dict[str, Any]:
     """Build a member entry of the health report. Member 1 is the leader."""
-    return {
+    member = {
         "id": f"{number:x}",
         "name": f"etcd-{number}",
         "endpoint": f"https://10.0.0.{number}:2379",
@@ -35,6 +41,7 @@ def build_member(number: int, **overrides: Any) -> dict[str, Any]:
         "quota_used": 0.05,
         "read_seconds": 0.002,
     } | overrides
+    return {"reachable": bool(member["version"])} | member
 
 
 def build_health_report(
@@ -46,7 +53,11 @@ def build_health_report(
         for number in (1, 2, 3)
     ]
     base = {"state": "degraded", "has_quorum": True, "wanted": 3, "members": members, "managed": managed}
-    return base | {"findings": {"problems": [*map(to_dict, problems)], "warnings": []}} | overrides
+    return (
+        base
+        | {"divergences": [], "findings": {"problems": [*map(to_dict, problems)], "warnings": []}}
+        | overrides
+    )
 
 
 def build_problems(kind: ProblemKind, *members: str) -> list[Problem]:

@@ -20,6 +20,7 @@ from etcd_resize.model.records import StoredSettings
 from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary
 from etcd_resize.model.recovery.snapshots import (
+    DRY_RUN_FOLDER_PREFIX,
     KeyspaceSummary,
     SnapshotCheckResult,
     SnapshotCopyRecord,
@@ -225,9 +226,11 @@ class FakeBucket(StateStore, KeyStore):
         )
         if not survey.changes_data:
             return restoration, survey
-        without = replace(
-            restoration, uri=f"s3://bucket/{cluster}/restore/revoked/{uris[0].rpartition('/')[2]}"
-        )
+
+        folder, _, name = uris[0].rpartition("/")
+        if f"/restore/{DRY_RUN_FOLDER_PREFIX}" not in folder:
+            folder = f"s3://bucket/{cluster}/restore"
+        without = replace(restoration, uri=f"{folder}/revoked/{name}")
         self.s3.object_keys[without.uri] = self.probe_encryption(f"{cluster}/restore/")
         self.restorations[without.uri] = without
         return without, survey
