@@ -12,7 +12,6 @@ import pytest
 import yaml
 
 from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
-from etcd_resize_cli.diagnosis.remedies.outdated_role import get_required_role_revision
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.history import LATEST_RELEASE, list_releases, read_release_files
 from scripts.interface import files
@@ -85,7 +84,7 @@ def test_role_of_the_last_release_suffices_for_this_template() -> None:
     assert released_role
 
     template = files.load_template(files.read_checkout_files(), "template.yaml")
-    assert get_required_role_revision(template) <= int(released_role[1])
+    assert template["Metadata"]["EtcdResize"]["ServiceRoleRevision"] <= int(released_role[1])
 
 
 @pytest.mark.parametrize(
