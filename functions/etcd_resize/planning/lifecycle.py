@@ -94,7 +94,7 @@ def _may_be_of_renamed_owner(state: State, delete: ClusterEvent) -> bool:
 def _may_be_of_unrecorded_owner(state: State, delete: ClusterEvent) -> bool:
     """Return whether a Delete may be meant for the cluster, if the state names no resource."""
     if state.reconciled_member_lists:
-        # An earlier release has completed the cluster, so a Create without a response was that of a second resource.
+        # The cluster is complete, so a Create without a response was that of a second resource.
         return delete.has_regular_id
     return True
 
@@ -112,7 +112,7 @@ def record_event(state: State, event: ClusterEvent) -> State:
     if state.resource.logical_id == event.logical_id:
         resource = replace(state.resource, is_deleted=False)
     else:
-        # An earlier release has also taken the cleanup of a rename for a deletion.
+        # A state that names no resource can have recorded the cleanup of a rename as a deletion.
         is_doubtful = event.action == "Create" and state.has_data and not state.resource.logical_id
         resource = ClusterResourceRecord(event.logical_id, may_have_predecessor=is_doubtful)
     return replace(

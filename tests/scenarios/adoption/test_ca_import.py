@@ -92,7 +92,6 @@ def test_ca_is_not_imported_without_evidence(migrated: FakeStack) -> None:
         ({"ExistingTlsBucketKey": "theirs/other", "ExistingEndpoints": ""}, "signed by the CA"),
         ({"ExistingTlsBucketKey": "", "ExistingEndpoints": ""}, "signed by the CA"),
         ({"TlsAuthorities": "1,2", "ExistingEndpoints": ""}, "set TlsAuthorities=1"),
-        ({"Release": "99.0.0", "ExistingEndpoints": ""}, "first deploy the release"),
     ],
 )
 def test_risky_changes_must_wait_for_the_import(

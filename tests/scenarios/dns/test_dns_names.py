@@ -57,11 +57,11 @@ def test_existing_members_get_new_dns_names_in_certificates_immediately() -> Non
         assert DOMAIN in names.get_values_for_type(x509.DNSName)
 
 
-def test_endpoints_have_addresses_until_members_of_release_0_2_are_replaced() -> None:
+def test_endpoints_have_addresses_until_members_without_a_known_certificate_are_replaced() -> None:
     world = create_tls_stack()
     members = world.create_cluster(2)
     for machine in world.machines.values():
-        machine.certificate = ""  # instances of release 0.2 do not answer on port 2378
+        machine.certificate = ""
     world.send_settings_event(Domain=DOMAIN)
     answered = world.send_cluster_event(members, "named")
     assert answered["Outdated"] == "etcd-1 (Domain, AdvertisedName); etcd-2 (Domain, AdvertisedName)"

@@ -235,7 +235,7 @@ def test_withdrawal_that_stays_pending_is_rolled_back() -> None:
     assert_names_lead_to_voters(world)
 
 
-def test_update_from_release_0_8_withdraws_nothing_that_its_rollback_would_need() -> None:
+def test_update_withdraws_no_records_that_the_state_does_not_list() -> None:
     world, _ = create_stack()
     state, version = world.bucket.read_state(world.stack().prefix)
     world.bucket.write_state(world.stack().prefix, replace(state, dns_names=()), version)

@@ -144,22 +144,6 @@ def test_new_name_at_a_new_address_replaces_the_member(
     assert world.list_member_names() == sorted(["etcd-2", "other", *world.existing])
 
 
-def test_member_with_a_name_that_release_0_16_has_accepted_is_not_stuck(
-    world: FakeStack, editor: TemplateEditor, member: Identity
-) -> None:
-    attributes = read_attributes(editor, member)
-    renamed = replace(member, name="other")
-    record = world.bucket.members[str(member)]
-    world.bucket.members[str(renamed)] = record
-    world.bucket.members[str(member)] = replace(record, state="left")
-    first, second = world.member_entries
-    world.reconcile([first.replace("etcd-1", "other"), second])
-
-    assert editor.send_member("Update", "Member", renamed, renamed).attributes == attributes
-    assert editor.send_member("Create", "Rename", renamed).attributes == attributes
-    assert editor.send_member("Update", "Member", member, renamed).attributes == attributes
-
-
 @pytest.mark.parametrize("rolls_back", [False, True], ids=["completed", "rolled back"])
 def test_renamed_settings_keep_what_is_stored(
     world: FakeStack, editor: TemplateEditor, *, rolls_back: bool

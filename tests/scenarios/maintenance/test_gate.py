@@ -59,7 +59,7 @@ def store_lock_of_release_0_8(world: FakeStack, seconds: float) -> None:
 # --- The lock ---
 
 
-def test_release_0_8_sees_the_lock_and_its_release(world: FakeStack) -> None:
+def test_stored_lock_expires_after_its_lease_and_is_cleared_on_release(world: FakeStack) -> None:
     with create_gate(world) as gate:
         assert gate.reserve(describe_restart(world, 2))
         assert to_dict(world.bucket.restart_locks[STATE_PREFIX])["until"] == world.clock.now + LEASE_SECONDS

@@ -67,7 +67,7 @@ def test_member_is_not_drained_if_another_stacks_drain_could_then_cost_the_quoru
     assert (list_drained_members(machines), len(world.etcd.voters)) == (drained, foreign + own - 1)
 
 
-def test_member_of_earlier_release_is_removed_without_draining() -> None:
+def test_member_that_offers_no_drain_is_removed_without_draining() -> None:
     world = FakeStack()
     machines = grow_and_list_instances(world, 5)
     machines[3].drains = False
@@ -184,7 +184,7 @@ def test_no_drain_for_small_database_or_small_cluster(size: int, in_use: int) ->
     assert sorted(world.etcd.history) == [f"defragment etcd-{number + 1}" for number in range(size)]
 
 
-def test_member_of_earlier_release_is_defragmented_without_draining() -> None:
+def test_member_that_offers_no_drain_is_defragmented_without_draining() -> None:
     world, machines = create_fragmented_cluster()
     machines[0].drains = False
     run_defragmentation(world)

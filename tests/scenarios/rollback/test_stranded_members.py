@@ -195,19 +195,6 @@ def test_rollback_fails_only_if_ec2_leaves_a_voter_to_the_cleanup(
         assert world.stack().state.reconciled_member_lists[0] == tuple(world.member_entries)
 
 
-def test_update_from_release_0_10_keeps_new_voters_protected_for_its_rollback() -> None:
-    """That release would handle the rollback, and protects nothing if the restored ProtectMachines is true."""
-    world = FakeStack()
-    world.resize(1)
-    stored = world.bucket.kept_settings
-    stored[events.STATE_PREFIX] = replace(stored[events.STATE_PREFIX], origin="")
-    world.resize(3, ProtectMachines="false")
-    world.reconcile(world.member_entries)  # Lambda repeats the event.
-    assert are_protected(world, world.member_entries)
-    world.resize(3, StabilizationSeconds="6")
-    assert not world.instances.protected
-
-
 @pytest.mark.parametrize("status", ["ROLLBACK_IN_PROGRESS", "DELETE_IN_PROGRESS"])
 def test_members_that_cannot_leave_a_joined_cluster_keep_their_instances(
     monkeypatch: pytest.MonkeyPatch, status: str

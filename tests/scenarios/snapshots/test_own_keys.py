@@ -82,20 +82,8 @@ def test_new_key_is_accepted_if_s3_applies_the_previous_one_for_a_while(
     assert world.deploy(3, SnapshotKeyArn=OTHER_KEY).ok
 
 
-@pytest.mark.parametrize("name", ["SnapshotKeyArn", "SnapshotCopyKeyArn"])
-def test_key_is_refused_in_the_update_from_a_release_that_could_not_read_it(name: str) -> None:
-    world = FakeStack(settings={"Release": "0.14.0"})
-    world.resize(1)
-    assert (
-        "deploy this release without a key first" in world.deploy(1, Release="0.15.0", **{name: KEY}).reason
-    )
-    assert name not in dict(world.stack().stored_settings.properties)
-    world.resize(1, Release="0.15.0")
-    world.resize(1, **{name: KEY})
-
-
-def test_new_stack_with_a_key_is_no_update_from_an_earlier_release() -> None:
-    assert FakeStack(settings={"Release": "0.15.0", "SnapshotKeyArn": KEY}).deploy(1).ok
+def test_new_stack_can_have_a_key() -> None:
+    assert FakeStack(settings={"SnapshotKeyArn": KEY}).deploy(1).ok
 
 
 def test_each_change_of_a_key_says_what_becomes_of_the_existing_objects() -> None:

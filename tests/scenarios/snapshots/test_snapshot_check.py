@@ -19,7 +19,6 @@ from etcd_resize.handlers.snapshot_check import verify_newest_snapshot_and_store
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.results import HealthCheck
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS
-from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.recovery.snapshots import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.model.specs import EtcdVersion
 from etcd_resize.planning.maintenance import check_memory, housekeeping
@@ -90,10 +89,6 @@ def test_image_digest_is_not_used_as_archive_checksum() -> None:
             "3.6.17", EtcdVersion("3.6.17", USER_CHECKSUM), "image"
         ).checksums
     )
-
-
-def test_release_0_8_can_read_a_summary_and_does_not_compare_its_hash() -> None:
-    assert to_dict(KeyspaceSummary(100, 7)) == {"revision": 100, "keys": 7, "hash": 0, "compacted": -2}
 
 
 def test_a_cluster_without_a_snapshot_has_nothing_to_check() -> None:

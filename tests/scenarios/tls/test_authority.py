@@ -21,9 +21,9 @@ from etcd_resize.cloudformation.request import TlsSettings
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Missing, Refused
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.specs import CRL_ETCD_KEY
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.services.bucket import FakeBucket
+from tests.support.fakes.stacks.cloudformation import get_entry_instance
 from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.processes.installers import IS_CA, issue_certificate
 from tests.support.processes.tls import generate_key_pair
@@ -121,13 +121,13 @@ def test_function_uses_own_certificate_and_user_gets_separate_bundle() -> None:
     assert world.bucket.key_store["etcd/client/client-key.pem"].decode() != shown.key
 
 
-def test_removed_member_is_on_published_crl() -> None:
+def test_removed_member_is_on_the_crl_of_the_remaining_members() -> None:
     world = create_tls_stack()
     members = world.create_cluster(3)
     had = read_member_serials(world)
     world.send_cluster_event(members[:2], "shrink")
     assert set(read_stored_json(world, "pki/revoked")) == {had["etcd-3"]}
-    assert parse_crl(world.etcd.published[CRL_ETCD_KEY])[1] == {had["etcd-3"]}
+    assert parse_crl(world.machines[get_entry_instance(members[0])].revoked)[1] == {had["etcd-3"]}
 
 
 def test_removed_member_is_revoked_after_crash_following_removal() -> None:
@@ -143,7 +143,7 @@ def test_removed_member_is_revoked_after_crash_following_removal() -> None:
         world.send_cluster_event(members[:2], "shrink")
     assert "etcd/pki/revoked" not in world.bucket.key_store
     world.send_cluster_event(members[:2], "shrink")
-    assert parse_crl(world.etcd.published[CRL_ETCD_KEY])[1] == {had["etcd-3"]}
+    assert parse_crl(world.machines[get_entry_instance(members[0])].revoked)[1] == {had["etcd-3"]}
 
 
 def test_rollback_revokes_certificate_of_member_that_failed_to_join() -> None:

@@ -291,8 +291,7 @@ def test_hourly_renewal_uses_current_authority() -> None:
     assert world.collect_issuers() == before
 
 
-def test_release_0_2_finds_signing_authority() -> None:
-    """Release 0.2 needs the signing authority if the update to this release is rolled back."""
+def test_stored_document_has_the_signing_authority_at_its_top_level() -> None:
     world = RotatingCluster(1)
     stored: dict[str, Any] = json.loads(world.bucket.key_store["etcd/pki/authority"])
     assert is_signed_by(world.read_bundle_file("client.pem"), stored["certificate"])

@@ -195,18 +195,17 @@ def test_foreign_member_is_reported_as_missing_crl() -> None:
 
 
 @pytest.mark.parametrize(
-    ("release", "capacity", "command_bytes"),
-    [
-        ("0.6.0", clients.MAX_REVOKED_CERTIFICATES_FOR_LEGACY_AGENTS, 2**16),
-        pytest.param("0.7.0", clients.MAX_REVOKED_CERTIFICATES, 2**20, marks=pytest.mark.long),
-    ],
+    "capacity", [900, pytest.param(clients.MAX_REVOKED_CERTIFICATES, marks=pytest.mark.long)]
 )
-def test_full_crl_fits_into_agent_command(
-    monkeypatch: pytest.MonkeyPatch, release: str, capacity: int, command_bytes: int
+def test_full_crl_fits_into_agent_command_and_foreign_members_do_not_lower_the_limit(
+    monkeypatch: pytest.MonkeyPatch, capacity: int
 ) -> None:
-    monkeypatch.setattr("etcd_resize.resources.member.AGENT_VERSION", release)
-    monkeypatch.setattr("etcd_resize.instance.agent.MAX_LEGACY_COMMAND_BYTES", command_bytes)
+    monkeypatch.setattr(clients, "MAX_REVOKED_CERTIFICATES", capacity)
     world = TlsCluster(1)
+    prefix = world.stack().prefix
+    state, version = world.bucket.read_state(prefix)
+    response = dict(state.response) | {"Endpoints": f"{state.endpoints[0]},https://10.9.9.9:2379"}
+    world.bucket.write_state(prefix, replace(state, response=tuple(response.items())), version)
     authority = world.stack().authority
     assert authority
     for name in ("last", "orders"):
@@ -216,14 +215,7 @@ def test_full_crl_fits_into_agent_command(
     )
     assert invoke_action(world, "revoke", "last")["Revoked"] == 1
     assert "the revocation list is full" in invoke_action(world, "revoke", "orders")["Refused"]
-    assert len(world.find_instance(1).revoked) < 0.7 * command_bytes
-
-
-def test_instance_of_release_0_10_does_not_count_as_older_than_release_0_7(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("etcd_resize.resources.member.AGENT_VERSION", "0.10.0")
-    assert clients.get_crl_capacity(TlsCluster(1).stack().state) == clients.MAX_REVOKED_CERTIFICATES
+    assert len(world.find_instance(1).revoked) < 0.7 * 2**20
 
 
 def test_restore_in_another_region_keeps_clients_and_revocations() -> None:

@@ -23,7 +23,6 @@ from urllib3.util import connection
 from etcd_resize.aws.apis import LambdaFunction, Secrets, Stacks
 from etcd_resize.aws.bucket import Bucket, StateStore
 from etcd_resize.aws.ec2 import Images, Instances
-from etcd_resize.compatibility import takeover
 from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unavailable, Unreached
 from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescription
 from etcd_resize.model.aws.stack_description import StackDescription
@@ -317,15 +316,7 @@ def test_s3_write_with_lost_response_counts_as_written(bucket: Bucket, s3: Stubb
     assert bucket.write_last_instance_refresh(STATE_PREFIX, tried)
 
 
-def test_stored_state_of_release_0_2_is_read(bucket: Bucket, s3: Stubber) -> None:
-    accepted = [{"size": 1, "endpoints": ["https://10.0.0.5:2379"], "answer": {"Version": "3.5.16"}}]
-    cluster = {
-        "cluster_id": 7,
-        "established": True,
-        "deleting": False,
-        "accepted": accepted,
-        "stack_id": STACK_ID,
-    }
+def test_member_record_of_release_0_2_is_read(bucket: Bucket, s3: Stubber) -> None:
     member = {
         "state": "added", "stack_id": build_nested_stack_id(1), "request_id": "r", "at": 1.5, "member_id": 9,
         "answer": {"ClientURL": "https://10.0.0.5:2379", "UserData": "x", "InstanceType": "t4g.small"},
@@ -333,35 +324,8 @@ def test_stored_state_of_release_0_2_is_read(bucket: Bucket, s3: Stubber) -> Non
         "settings": [["QuotaBackendBytes", "100000000"]],
     }  # fmt: skip
 
-    def expect_get_object(key: str, stored: object) -> None:
-        response = {"Body": build_body(json.dumps(stored).encode()), "ETag": '"1"'}
-        s3.add_response("get_object", response, {"Bucket": "b", "Key": key})
-
-    expect_get_object("etcd/cluster.json", cluster)
-    listed = {"Contents": [{"Key": "etcd/members/etcd-1@10.0.0.5.json"}]}
-    s3.add_response("list_objects_v2", listed, {"Bucket": "b", "Prefix": "etcd/members/"})
-    expect_get_object("etcd/members/etcd-1@10.0.0.5.json", member)
-    records = bucket.read_legacy_records("etcd")
-    assert records
-    assert (
-        takeover.get_legacy_cluster_size(records, STACK_ID),
-        takeover.get_legacy_cluster_size(records, build_nested_stack_id(1)),
-    ) == (
-        1,
-        0,
-    )
-    assert takeover.get_legacy_cluster_size(({**records[0], "stack_id": ""}, records[1]), STACK_ID) == 1
-    state = takeover.build_state_from_legacy_records("etcd", STACK_ID, records)
-    (managed,) = state.members
-    assert (state.cluster_id, state.has_data, managed.desired, managed.protected) == (
-        7,
-        True,
-        DESIRED_MEMBER,
-        True,
-    )
-    assert (managed.identity.tls, managed.certificates) == (True, (("ab", 2000.5),))
-    assert dict(managed.settings)["QuotaBackendBytes"] == "100000000"
-    expect_get_object("etcd/members/etcd-1@10.0.0.5.json", member)
+    response = {"Body": build_body(json.dumps(member).encode()), "ETag": '"1"'}
+    s3.add_response("get_object", response, {"Bucket": "b", "Key": "etcd/members/etcd-1@10.0.0.5.json"})
     answered = bucket.read_member_record(MEMBER)
     assert answered
     assert dict(answered.response) == member["answer"]

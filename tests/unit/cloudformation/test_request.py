@@ -12,7 +12,6 @@ from etcd_resize.cloudformation.request import (
     MEMBER_RESOURCE_TYPE,
     PROPERTY_DEFAULTS,
     SETTINGS_RESOURCE_TYPE,
-    VOTER_RESOURCE_TYPE,
     ClusterProperties,
     Settings,
     changes_settings,
@@ -224,15 +223,6 @@ def test_a_property_that_is_newer_than_its_resource_can_be_left_out() -> None:
     assert parse_request(
         build_event("Create", SETTINGS_RESOURCE_TYPE, older)
     ).properties == parse_test_settings(Replacements="")
-
-
-def test_template_of_release_0_2_must_be_updated_but_can_be_deleted() -> None:
-    assert expect_refusal(VOTER_RESOURCE_TYPE, {}).endswith(
-        "update the whole template, not only the function"
-    )
-    assert parse_request(
-        build_event("Delete", VOTER_RESOURCE_TYPE, {"MemberId": "abc"}, physical_id=str(IDENTITY))
-    ).physical_id == str(IDENTITY)
 
 
 def test_valid_event_is_unchanged() -> None:

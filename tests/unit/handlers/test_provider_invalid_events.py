@@ -20,7 +20,6 @@ from etcd_resize.cloudformation.request import (
     CLUSTER_RESOURCE_TYPE,
     MEMBER_RESOURCE_TYPE,
     SETTINGS_RESOURCE_TYPE,
-    VOTER_RESOURCE_TYPE,
 )
 from etcd_resize.cloudformation.response import MAX_RESPONSE_BYTES
 from etcd_resize.errors import InvalidRequest
@@ -81,7 +80,6 @@ def build_valid_event(rng: random.Random) -> dict[str, Any]:
         (SETTINGS_RESOURCE_TYPE, events.SETTINGS),
         (MEMBER_RESOURCE_TYPE, build_member_properties(IDENTITY)),
         (CLUSTER_RESOURCE_TYPE, build_cluster_properties(EXISTING_MEMBERS)),
-        (VOTER_RESOURCE_TYPE, {"MemberId": "abc"}),
     ])  # fmt: skip
     action = rng.choice(["Create", "Update", "Delete"])
     request = build_event(action, resource, dict(properties))

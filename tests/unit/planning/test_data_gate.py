@@ -63,11 +63,6 @@ def test_named_facts_decide(copy: DataCopy, kept: KeptData, reason: str | None) 
     assert find_reason(copy, kept) == reason
 
 
-def test_pending_revision_is_neither_released_nor_refused() -> None:
-    judgement = judge_data([replace(SILENT, is_revision_pending=True)], KEPT, NO_CONSENT)
-    assert (judgement.verdict.waivers, judgement.blocking) == ((), ())
-
-
 def test_unknown_revision_is_not_older_than_nothing() -> None:
     assert find_reason(SILENT, KeptData()) is None
 

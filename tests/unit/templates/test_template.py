@@ -381,7 +381,7 @@ def test_each_function_has_own_role_and_instances_have_none_by_default() -> None
         if resource["Type"] == "AWS::Serverless::Function"
     ]
     attached = [function["Role"]["Fn::GetAtt"].partition(".")[0] for function in functions]
-    assert sorted([*attached, "PassOnRole"]) == sorted(collect_roles())
+    assert sorted(attached) == sorted(collect_roles())
     assert MEMBER_TEMPLATE["Resources"]["Instance"]["Properties"]["IamInstanceProfile"] == {
         "Fn::If": ["HasInstanceProfile", {"Ref": "MachineInstanceProfile"}, {"Ref": "AWS::NoValue"}]
     }
@@ -433,8 +433,19 @@ def test_each_role_has_boundary_and_shared_policies() -> None:
         }
         # SnapshotCheck never calls etcd, and the proxy function receives the password from its callers.
         exceptions = {"CheckRole": [], "InsideRole": SHARED_POLICIES[:1]}
-        exceptions |= {"NetworkRole": [], "PassOnRole": []}
-        assert role.get("ManagedPolicyArns", []) == exceptions.get(name, SHARED_POLICIES)
+        exceptions |= {"NetworkRole": [], "ProviderRole": SHARED_POLICIES}
+        assert role.get("ManagedPolicyArns", []) == exceptions.get(name, SHARED_POLICIES[1:])
+
+
+def test_everything_that_launches_or_changes_a_member_waits_for_the_settings() -> None:
+    """Otherwise, an update that skips the bridge could change it before ``Settings`` refuses."""
+    for name in ("NetworkDefaults", "Cluster", "Watch", *(f"Member{number}" for number in range(1, 8))):
+        assert "Settings" in find_dependencies(TEMPLATE, name)
+
+
+def test_logical_id_of_a_role_of_release_0_2_has_another_type() -> None:
+    """CloudFormation therefore refuses a direct update from the releases that have no ``Settings``."""
+    assert TEMPLATE["Resources"]["HealthRole"] == {"Type": "AWS::CloudFormation::WaitConditionHandle"}
 
 
 def test_function_code_cannot_change_network_interfaces() -> None:

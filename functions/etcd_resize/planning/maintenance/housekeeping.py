@@ -108,7 +108,8 @@ def plan_ca_rotation(
 def has_restart_begun(status: InstanceStatus, seconds_since_command: float, *, is_responding: bool) -> bool:
     """Return whether the evidence shows that a member has acted on a command to restart, whose response is missing.
 
-    ``is_responding`` describes its etcd. Silence counts only if an old agent answers, because the network may be down.
+    ``is_responding`` describes its etcd. If systemd reports no state, silence counts, but only while the agent
+    answers, because the network may be down.
     """
     if status.unit_state is None:
         return status.is_known and not is_responding

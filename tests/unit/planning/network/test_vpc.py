@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.planning.network.vpc import (
+    PREDECESSOR_TAG,
     ROUTE_TABLES_TAG,
     STACK_TAG_PREFIX,
     CreateEndpoint,
@@ -35,7 +36,6 @@ class FakeVpc:
 
     endpoints: dict[str, GatewayEndpoint] = field(default_factory=dict)
     members: set[str] = field(default_factory=set)
-    policies: dict[str, str] = field(default_factory=dict)
     _numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
     def deploy(self, stack: str, tables: frozenset[str] = FIRST_TABLE) -> None:
@@ -78,9 +78,8 @@ class FakeVpc:
 
     def _apply_step(self, step: EndpointStep) -> None:
         match step:
-            case CreateEndpoint(tables, tags, like):
-                name = self.create_endpoint(tables, **tags)
-                self.policies[name] = self.policies.get(like, "")
+            case CreateEndpoint(tables, tags):
+                self.create_endpoint(tables, **tags)
             case MoveRouteTables(tables, source, target):
                 if source:
                     self._update_endpoint(source, tables=self.endpoints[source].tables - tables)
@@ -180,33 +179,23 @@ def test_endpoint_of_another_existing_stack_is_not_adopted() -> None:
     assert [*vpc.endpoints] == [name]
 
 
-@pytest.mark.parametrize("retained", [False, True])
-def test_update_from_an_earlier_release_replaces_the_endpoint_that_cloudformation_may_delete(
-    *, retained: bool
-) -> None:
-    vpc = FakeVpc(members={STACK_A})
-    old = vpc.create_endpoint(FIRST_TABLE | SECOND_TABLE, stack=STACK_A)
-    vpc.policies[old] = "only our buckets"
+def test_endpoint_that_was_replaced_in_an_earlier_update_is_deleted_with_the_stack() -> None:
+    vpc = FakeVpc()
+    old = vpc.create_endpoint(frozenset(), stack=STACK_A)
+    vpc.create_endpoint(FIRST_TABLE, **{ROUTE_TABLES_TAG: "rtb-1", PREDECESSOR_TAG: old})
     vpc.deploy(STACK_A)
-    if not retained:  # releases 0.2 and 0.3 have no DeletionPolicy
-        del vpc.endpoints[old]
-    assert vpc.has_s3_route("rtb-1")
-    assert vpc.has_s3_route("rtb-2"), "which somebody has added by hand"
-    assert vpc.policies["vpce-2"] == "only our buckets"
-    vpc.endpoints["vpce-2"] = replace(vpc.endpoints["vpce-2"], tables=FIRST_TABLE)
     vpc.delete(STACK_A)
     assert not vpc.endpoints
 
 
-def test_rollback_to_an_earlier_release_gives_its_endpoint_the_route_tables_back() -> None:
+def test_refused_update_from_release_0_4_does_not_change_the_endpoint_of_the_stack() -> None:
     vpc = FakeVpc(members={STACK_A})
-    old = vpc.create_endpoint(stack=STACK_A)
+    vpc.create_endpoint(stack=STACK_A)
     before = dict(vpc.endpoints)
     vpc.deploy(STACK_A)
+    assert vpc.endpoints == before
     vpc.release(STACK_A)
     assert vpc.endpoints == before
-    vpc.deploy(STACK_A)
-    assert vpc.endpoints[old].tables == frozenset()
 
 
 def test_route_tables_beyond_tag_length_limit_are_still_attached() -> None:
