@@ -16,7 +16,6 @@ from etcd_resize.aws import format_aws_error, parse_busy_stack_status
 from etcd_resize.errors import DELETE_COMMAND, FAILED_DELETION_REMEDY, Refused
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.forced_deletion import ForcedDeletion
 from etcd_resize.model.health.report import UNAVAILABLE
 from etcd_resize.model.records import State
@@ -105,7 +104,7 @@ def delete_cluster(
         _describe_unfinished_cleanup(options, force=force),
         saved_data.describe_how_to_restore_later(stack, options, has_survivors=has_survivors),
     ):
-        deletion.delete_stack(forecast)
+        deletion.delete_stack()
     # With --stack, the advised command could select a role with a prefix instead.
     if global_options.stack is None and stack.options.get("RoleARN", "").endswith(f":role/{ROLE_NAME}"):
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
@@ -285,7 +284,7 @@ class _Deletion:
         steps = manual_steps.describe_how_to_save_data(self._account, self._stack, self._options, forecast)
         raise CommandError(f"{reason}.\n{steps}")
 
-    def delete_stack(self, forecast: DeletionForecast) -> None:
+    def delete_stack(self) -> None:
         """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse."""
         account = self._account
         stack = self._stack
@@ -305,7 +304,7 @@ class _Deletion:
             deleted = try_delete()
 
         if not deleted:
-            self._require_saved_data_after_attempt(forecast, earlier_state)
+            self._require_saved_data_after_attempt(earlier_state)
         deleted = deleted or (member_stacks.delete_orphaned_member_stacks(account, stack) and try_delete())
 
         remaining = [] if deleted else members.list_owned_instance_ids(account, stack)
@@ -455,15 +454,12 @@ class _Deletion:
                 ) from error
             self._console.print(f"Warning: {reason}")
 
-    def _require_saved_data_after_attempt(
-        self, forecast: DeletionForecast, earlier_state: State | None
-    ) -> None:
+    def _require_saved_data_after_attempt(self, earlier_state: State | None) -> None:
         """Raise CommandError unless the command may terminate the instances that a failed attempt has left."""
         if not self._stack.was_created:
             return
 
-        verdict = DataVerdict() if forecast.plan.takes_final_snapshot else forecast.plan.verdict
-        attempt = unsaved_data.Attempt(earlier_state, verdict)
+        attempt = unsaved_data.Attempt(earlier_state)
         consent = Consent(gives_up_everything=self._force)
         if unsaved := unsaved_data.find_unsaved_instances(self._account, self._stack, attempt, consent):
             # The attempt has proved the forecast wrong, so the steps must not rely on it.

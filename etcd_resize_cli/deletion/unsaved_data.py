@@ -35,8 +35,6 @@ class Attempt:
 
     earlier_state: State | None
     """The stored state from before the attempt."""
-    verdict: DataVerdict
-    """The verdict of the preview. It stands in for that of a function of release 0.16 or older, which stores none."""
 
 
 def read_own_state(account: Account, stack: Stack) -> State | None:
@@ -149,8 +147,7 @@ def _add_deletion(
     stored = state.deletion_verdict
 
     if attempt and attempt.earlier_state and attempt.earlier_state.lock.event_id != state.lock.event_id:
-        # A preview that has counted on a quorum's snapshot has no verdict of its own here.
-        verdict = attempt.verdict if stored is None else stored
+        verdict = stored or DataVerdict()
         return replace(
             copy,
             is_no_member=instance.address not in state.addresses and bool(verdict.waivers),

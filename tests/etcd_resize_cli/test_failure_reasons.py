@@ -59,9 +59,6 @@ def test_a_command_keeps_its_meaning_when_the_users_options_are_added(
     expected = vars(parser.parse_args(words.split())) | {"stack": STACK} | options
     assert vars(parser.parse_args(shlex.split(printed)[1:])) == expected
     assert reason.count("--stack") == 1
-    # Release 0.9 inserts all its options before the subcommand.
-    released = [word for name, value in options.items() for word in (f"--{name}", value)] + reason.split()[1:]
-    assert vars(parser.parse_args(released)) == expected
 
 
 def test_the_stack_is_not_named_twice() -> None:

@@ -246,21 +246,6 @@ def test_boto3_errors_include_advice(
     assert advice in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("words", [["--p", "prod"], ["--pr=prod"], ["--pro", "prod"]])
-def test_released_abbreviations_of_profile_keep_working(words: list[str]) -> None:
-    arguments = build_parser().parse_args(["restore", "s3://bucket/monday.db", *words])
-    assert (arguments.profile, arguments.prefix) == ("prod", None)
-
-
-@pytest.mark.parametrize(
-    ("typed", "option"),
-    [("defragment --co", "compact"), ("snapshot --c", "check"), ("user add a --root --c", "certificate")],
-)
-def test_released_abbreviations_do_not_compete_with_the_config_options(typed: str, option: str) -> None:
-    arguments = build_parser().parse_args([*typed.split(), "--config-e", "prod"])
-    assert (getattr(arguments, option), arguments.config_env) == (True, "prod")
-
-
 # Test the message for credentials that expire while a command waits for CloudFormation.
 #
 # If the stack has a service role, CloudFormation continues the operation.

@@ -129,15 +129,9 @@ def test_checks_that_protect_data_still_refuse(error: Exception) -> None:
         (lambda account: invocations.fetch_health_report(account, STACK), 3),
         (lambda account: invocations.send_request(account, STACK, ListUsers()), 3),
         (lambda account: invocations.fetch_health_report(account, STACK, test_write=True), 1),
-        (
-            lambda account: invocations.fetch_health_report(
-                account, Stack("of-release-0-4", "id", "", {}, {})
-            ),
-            1,
-        ),
         (lambda account: invocations.send_request(account, STACK, CreateSnapshot()), 1),
     ],
-    ids=["health", "users", "health-with-write", "health-of-0.4", "snapshot"],
+    ids=["health", "users", "health-with-write", "snapshot"],
 )
 def test_only_an_invocation_that_changes_nothing_is_retried(
     account: FakeAccount, send: Callable[[Account], object], attempts: int, error: Exception

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 from collections.abc import Callable, Iterator
@@ -9,6 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 import yaml
 
+from etcd_resize.model.bridge import INSTALL_BRIDGE_COMMAND
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY, StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import get_stack, identify_stack
@@ -215,31 +217,20 @@ def test_each_subcommand_works_on_a_failed_stack_or_names_the_way_out(
         changes = set(list_changes(cluster.account)) - {"invoke"}  # No function is left.
         if terminal.exit_status or subcommand not in permitted_changes:
             assert not changes, (line, terminal.output)
-        if terminal.exit_status and line != "deploy --dry-run":
+        if terminal.exit_status and line not in {"deploy --dry-run", "logs etcd-1 --saved"}:
             advised = set(ADVISED_SUBCOMMAND_PATTERN.findall(terminal.output))
             assert way_out in advised, (line, terminal.output)
             assert status != "DELETE_FAILED" or "deploy" not in advised, (line, terminal.output)
 
 
-RELEASES = [
-    pytest.param(release, marks=() if release in {"0.2.0", LATEST_RELEASE} else pytest.mark.long)
-    for release in list_releases(since="0.2.0")
-]
-"""The releases. Those between the oldest and the newest are variants."""
+@pytest.mark.parametrize("line", [line for line in STACK_LINES if line not in UNSIMULATED_LINES])
+def test_each_subcommand_treats_a_stack_of_the_latest_release_like_a_current_one(line: str) -> None:
+    expected = run(stack_kinds.create_project_stack().account, line).exit_status
 
+    terminal = run(stack_kinds.create_released_stack(LATEST_RELEASE).account, line)
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_each_subcommand_works_on_an_earlier_release_or_refuses_without_a_change(release: str) -> None:
-    for line in STACK_LINES:
-        if line in UNSIMULATED_LINES or "--zone" in line:  # The simulated stack cannot change its subnets.
-            continue
-        cluster = stack_kinds.create_released_stack(release)
-
-        terminal = run(cluster.account, line)
-
-        assert not re.search(rf"of your own|not an etcd cluster|{re.escape(MARK)}", terminal.output), line
-        if terminal.exit_status:
-            assert set(list_changes(cluster.account)) <= {"invoke"}, (line, terminal.output)
+    assert terminal.exit_status == expected, terminal.output
+    assert not re.search(rf"of your own|is older than release|{re.escape(MARK)}", terminal.output)
 
 
 @pytest.mark.parametrize("line", ["deploy --yes", "deploy --yes ClusterSize=1", "resize 1 --yes"])
@@ -316,7 +307,7 @@ def test_clone_with_the_edited_template_can_deploy_it(monkeypatch: pytest.Monkey
 def test_status_advises_a_deployment_only_if_it_would_be_accepted(advice: str, *, is_edited: bool) -> None:
     cluster = stack_kinds.create_edited_stack() if is_edited else stack_kinds.create_project_stack()
     del cluster.account.lambda_.functions["etcd-etcd-health"]
-    del cluster.stack.resources["ClusterHealth"]
+    del cluster.watch_stack.resources["ClusterHealth"]
 
     output = run(cluster.account, "status").output
 
@@ -569,3 +560,120 @@ def test_arn_of_a_deleted_stack_invokes_no_function_of_its_successor(line: str) 
 def test_status_calls_a_deleted_stack_by_its_name(account: FakeAccount) -> None:
     stack = account.cloudformation.add_stack("etcd", "DELETE_COMPLETE")
     assert run(account, f"status --stack {stack.id}").stdout.startswith("etcd has no cluster now.")
+
+
+# --- Stacks that are older than the bridge ---
+
+OLD_RELEASES = [
+    pytest.param(release, marks=() if release in {"0.2.0", "0.18.0"} else pytest.mark.long)
+    for release in list_releases(since="0.1.0")
+    if release not in list_releases(since="0.19.0")
+]
+"""The releases before the bridge. Two stand for those without the resource ``Settings``, and those with it."""
+LINES_FOR_ANY_RELEASE = {"why", "connect", "snapshot --list", "status --parameters"}
+LINES_WITHOUT_REFUSAL = {*LINES_FOR_ANY_RELEASE, "list", "logs etcd-1 --saved", "vpc"}
+
+
+def create_old_stack() -> SimulatedCluster:
+    cluster = stack_kinds.create_project_stack()
+    cluster.stack.template = stack_kinds.build_template_of_release("0.18.0")
+    return cluster
+
+
+def assert_old_stack_is_refused(account: FakeAccount, line: str) -> None:
+    terminal = run(account, line)
+
+    assert terminal.exit_status == 1, (line, terminal.output)
+    assert terminal.output.count(INSTALL_BRIDGE_COMMAND) == 1, (line, terminal.output)
+    assert MARK not in terminal.output, line
+    assert list_changes(account) == [], line
+
+
+@pytest.mark.parametrize("release", OLD_RELEASES)
+def test_each_subcommand_refuses_an_old_stack_unless_it_needs_no_function(release: str) -> None:
+    cluster = stack_kinds.create_released_stack(release)
+    add_service_role(cluster.account)
+
+    for line in STACK_LINES:
+        if line not in LINES_WITHOUT_REFUSAL:
+            assert_old_stack_is_refused(cluster.account, line)
+        elif line in LINES_FOR_ANY_RELEASE:
+            terminal = run(cluster.account, line)
+            assert terminal.exit_status == 0, (line, terminal.output)
+            assert cluster.account.list_requests("invoke") == [], line
+
+
+@pytest.mark.parametrize(
+    "status", ["UPDATE_ROLLBACK_COMPLETE", "UPDATE_ROLLBACK_FAILED", "UPDATE_FAILED", "DELETE_FAILED"]
+)
+def test_old_stack_is_refused_whatever_has_failed(status: str) -> None:
+    cluster = create_old_stack()
+    fail_operation(cluster.stack, status, "it has failed: run etcd-resize deploy")
+
+    for line in ("status", "deploy --yes", "resize 2 --yes", "repair --yes", "delete --yes"):
+        assert_old_stack_is_refused(cluster.account, line)
+    assert run(cluster.account, "why").output.count(INSTALL_BRIDGE_COMMAND) == 1
+
+
+@pytest.mark.parametrize("line", ["deploy --yes", "delete --yes"])
+def test_old_stack_whose_creation_was_rolled_back_needs_no_bridge(line: str) -> None:
+    cluster = stack_kinds.create_failed_stack("ROLLBACK_COMPLETE")
+    cluster.stack.template = stack_kinds.build_template_of_release("0.18.0")
+
+    terminal = run(cluster.account, line)
+
+    assert terminal.exit_status == 0, terminal.output
+
+
+@pytest.mark.parametrize("line", ["deploy --yes", "resize 2 --yes", "repair --yes", "delete --yes"])
+def test_old_stack_is_refused_although_its_template_cannot_be_read(line: str) -> None:
+    account = create_old_stack().account
+    account.responses["get_template"] = ACCESS_DENIED
+    assert_old_stack_is_refused(account, line)
+
+
+@pytest.mark.parametrize(
+    ("release", "published_version", "exit_status"), [("0.18.0", "1.0.0", 1), ("0.19.0", "0.1.0", 0)]
+)
+def test_version_under_which_the_user_has_published_the_template_does_not_count(
+    release: str, published_version: str, exit_status: int
+) -> None:
+    cluster = stack_kinds.create_project_stack()
+    template = stack_kinds.build_template_of_release(release)
+    template["Metadata"]["AWS::ServerlessRepo::Application"]["SemanticVersion"] = published_version
+    cluster.stack.template = template
+
+    assert run(cluster.account, "snapshot").exit_status == exit_status
+
+
+def test_why_advises_the_bridge_for_a_nested_stack_although_cloudformation_has_left_no_event(
+    account: FakeAccount,
+) -> None:
+    parent = stack_kinds.add_parent_stack(account)
+    nested = account.cloudformation.stacks[parent.resources["Etcd"].physical_id]
+    nested.template = stack_kinds.build_template_of_release("0.2.0")
+
+    for line in ("why", f"why --stack {NESTED_NAME}"):
+        output = run(account, line).output
+        assert f"the stack {NESTED_NAME} is older than release 0.19" in output
+        assert INSTALL_BRIDGE_COMMAND in output
+    assert_old_stack_is_refused(account, f"resize 5 --stack {NESTED_NAME}")
+
+
+@pytest.mark.parametrize("release", OLD_RELEASES)
+def test_list_shows_an_old_stack_with_its_release_and_the_advice(release: str) -> None:
+    (row,) = json.loads(run(stack_kinds.create_released_stack(release).account, "list --json").stdout)
+
+    declared = "0.4.0" if release == "0.5.0" else release
+    assert (row["release"], row["health"]) == (declared, "unknown")
+    assert "is older than release 0.19" in json.dumps(row["diagnosis"])
+
+
+def test_snapshot_is_restored_into_a_new_stack_beside_an_old_one() -> None:
+    account = create_old_stack().account
+    account.responses["head_object"] = {"ContentLength": 1}
+
+    terminal = run(account, "restore s3://bucket/last.db --yes --stack etcd-2")
+
+    assert terminal.exit_status == 0, terminal.output
+    assert {request["StackName"] for request in account.list_requests("create_change_set")} == {"etcd-2"}

@@ -84,7 +84,7 @@ def test_tilde_is_the_home_folder_unless_the_path_exists_as_written(
     [
         'cors="a,b" max-wals=5',
         "max-wals='5' cors='a,b'",
-        'max-wals=5 cors="a,b',  # The command of release 0.8 removed the last quotation mark.
+        'max-wals=5 cors="a,b',  # The command removes the last quotation mark.
         '"cors=a,b" "max-wals=5"',
         'cors="a","b", max-wals=5;',
         "cors=\u201ca,b\u201d , max-wals=5",
@@ -93,7 +93,7 @@ def test_tilde_is_the_home_folder_unless_the_path_exists_as_written(
 def test_punctuation_does_not_reach_etcd(typed: str) -> None:
     assert parse_etcd_options(typed) == (("cors", "a,b"), ("max-wals", "5"))
     sent = parameters.parse_assignments([f"EtcdOptions={typed}"], release_template.get_parameter_types())
-    assert sorted(sent["EtcdOptions"].split()) == ["cors=a,b", "max-wals=5"]
+    assert parse_etcd_options(sent["EtcdOptions"]) == (("cors", "a,b"), ("max-wals", "5"))
 
 
 @pytest.mark.parametrize("value", [",", '""', "bob's", "*"])

@@ -122,24 +122,6 @@ def test_without_a_quorum_the_forced_deletion_is_advised_with_its_cost(
     assert cluster.status == "DELETE_COMPLETE"
 
 
-@pytest.mark.parametrize("release", ["0.12.0", "unreadable"])
-def test_older_stack_leaves_beside_an_unhealthy_member_by_hand(release: str) -> None:
-    world = join_cluster(3, 3, "m3 etcd-2")
-    cluster = replace(DeletableCluster.observe(world), release=release)
-    assert read_refusal(cluster, FORCE).startswith(f"{FORCE} is only for")
-    refusal = read_refusal(cluster)
-    assert "ETCDCTL_ENDPOINTS=http://10.9.0.1:2379,http://10.9.0.2:2379\n" in refusal
-    assert refusal.endswith("etcd-resize delete")
-    remove_members_as_printed(world, refusal)
-    assert world.list_member_names() == ["m1", "m2", "m3"]
-    cluster = replace(
-        DeletableCluster.observe(world), release=release, trial_error="no member of ours is listed"
-    )
-    cluster.handle_delete = lambda: (world.delete(), cluster.instances.clear())
-    cluster.run_delete()
-    assert (cluster.status, world.instances.protected) == ("DELETE_COMPLETE", set())
-
-
 @pytest.mark.parametrize("case", ["no snapshot", "no functions", "no functions and no instance"])
 def test_removal_cannot_be_skipped_if_the_function_cannot_do_it(case: str) -> None:
     """Regression test: the advice was to take only the last step, which cost the other members their quorum."""

@@ -97,7 +97,7 @@ def test_unsaved_diverged_member_is_named_beside_a_quorum(saved_as: str) -> None
 
 @pytest.mark.parametrize("days", [0, 2])
 def test_promised_copy_is_made_after_the_data_of_a_failed_repair_has_expired(days: int) -> None:
-    """The repair has started from an edited copy, which expires after a day. Release 0.12 then saves nothing."""
+    """The repair has started from an edited copy, which expires after a day."""
     world = SimulatedStack(bucket=AgeingBucket(), instances=AgeingInstances())
     world.resize(1)
     world.write()
@@ -111,8 +111,5 @@ def test_promised_copy_is_made_after_the_data_of_a_failed_repair_has_expired(day
     pass_days(world, days, {"ClusterName": "etcd", "SnapshotRetentionDays": "14"})
     cluster = DeletableCluster.observe(world)
     assert "keeps its newest snapshot forever" in cluster.read_prompt()
-    older_prompt = replace(cluster, release="0.12.0").read_prompt()
-    assert ("gets no last snapshot" if days else "forever") in older_prompt
-    assert "obsolete" not in older_prompt
     world.send_cluster_event(world.member_entries, action="Delete")
     assert world.bucket.snapshots[-1].endswith(f"/last-{uri.rpartition('/')[2]}")

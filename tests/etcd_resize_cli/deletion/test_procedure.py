@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Missing
+from etcd_resize.model.data_verdict import SAVED, Waiver
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.records import LockRecord, RecoveryRecord
@@ -80,7 +81,8 @@ def test_stack_is_not_deleted_if_unmanaged_members_would_lose_quorum() -> None:
 
 def test_a_stack_whose_functions_have_no_access_to_etcd_is_not_deleted() -> None:
     """A failed deletion removes the functions, so correcting the password afterwards would not help."""
-    health = {"state": "degraded", "members": [], "problems": ["etcd does not accept the user resizer"]}
+    problem = {"kind": "login", "text": "etcd does not accept the user resizer"}
+    health = {"state": "degraded", "members": [], "findings": {"problems": [problem], "warnings": []}}
     cluster = DeletableCluster(report=health)
     with pytest.raises(
         CommandFailedError, match=r"^nothing was deleted, .* etcd does not accept the user resizer"
@@ -181,7 +183,7 @@ def test_attempt_without_an_accepted_last_snapshot_terminates_nothing(
 def test_deletion_without_a_quorum_needs_only_the_consent_of_the_function(*, is_accepted: bool) -> None:
     cluster = DeletableCluster(report=SURVIVOR_REPORT)
     if is_accepted:
-        cluster.handle_delete = partial(cluster.accept_deletion, takes_snapshot=False)
+        cluster.handle_delete = partial(cluster.accept_deletion, Waiver("i-1", SAVED), takes_snapshot=False)
     cluster.instances["i-1"].is_protected = is_accepted
     with suppress(CommandFailedError):
         cluster.run_delete()
@@ -488,8 +490,6 @@ SPLIT = {"member": "etcd-1", "instance": "i-1", "kind": "split"}
     ("facts", "reason"),
     [
         ({"report": SILENT_REPORT}, "may be serving clients. Run etcd-resize status"),
-        ({"report": SILENT_REPORT, "release": "0.11.0"}, "may be serving clients"),
-        ({"report": SURVIVOR_REPORT, "release": "0.11.0"}, "etcd-1 may have newer data than any snapshot"),
         ({"report": CRASHED_REPORT, "snapshots": []}, "etcd-1 may have the only copy"),
         ({"report": CRASHED_REPORT, "snapshots": None}, "etcd-1 may have the only copy"),
         (
@@ -518,13 +518,10 @@ def test_survivor_that_falls_silent_during_the_confirmation_is_not_deleted() -> 
     assert cluster.deletion_modes == []
 
 
-@pytest.mark.parametrize(
-    ("release", "promise"), [("0.11.0", "gets no last snapshot"), ("0.12.0", "snapshot forever")]
-)
-def test_prompt_promises_only_what_the_release_of_the_stack_does(release: str, promise: str) -> None:
-    cluster = DeletableCluster(report=SILENT_REPORT, instances={}, snapshots=[HOURLY], release=release)
+def test_prompt_promises_to_keep_the_newest_snapshot_without_a_quorum() -> None:
+    cluster = DeletableCluster(report=SILENT_REPORT, instances={}, snapshots=[HOURLY])
     cluster.run_delete()
-    assert promise in " ".join(cluster.terminal.stdout.split())
+    assert "snapshot forever" in " ".join(cluster.terminal.stdout.split())
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ def test_a_replacement_has_a_higher_number_than_all_earlier_ones() -> None:
     }
 
 
-def test_stack_of_earlier_release_toggles_blue_green_markers() -> None:
+def test_stack_without_automatic_replacement_toggles_blue_green_markers() -> None:
     assert get_replacement_parameters("etcd-3", parameters={}) == {"Replace3": "blue"}
     assert get_replacement_parameters(parameters={}) == {"Members": "green"}
 

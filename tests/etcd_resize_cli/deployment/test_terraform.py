@@ -69,12 +69,6 @@ def test_warning_lists_each_changed_line_and_escapes_interpolation() -> None:
     ("stack", "role", "vpc", "remedy"),
     [
         (
-            replace(STACK, parameters={"ClusterSize": "3"}),
-            ROLE,
-            "",
-            "earlier release: run etcd-resize deploy",
-        ),
-        (
             replace(STACK, parameters=TERRAFORM_STACK_PARAMETERS | {"PermissionsBoundary": ""}),
             ROLE,
             "",

@@ -166,14 +166,3 @@ def test_unusable_proxy_function_is_named_as_the_cause(response: Exception | Non
         account.responses["invoke"] = response
 
     assert cause in account.run("etcd-resize etcdctl get a").error
-
-
-@pytest.mark.usefixtures("idle_etcdctl")
-def test_older_stack_is_refused_with_the_steps_to_update_it() -> None:
-    account = create_account("etcd")
-    refusal = "the function inside the VPC does not know check_relay(): run etcd-resize deploy first"
-    account.lambda_.functions["etcd-etcd-inside"] = lambda _: {"refused": refusal, "now": 0.0}
-
-    assert (
-        "run etcd-resize role, and then etcd-resize deploy" in account.run("etcd-resize etcdctl get a").error
-    )

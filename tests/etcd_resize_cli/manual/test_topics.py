@@ -16,20 +16,11 @@ from tests.support.checkout.doc_pages import read_command_blocks
 @pytest.mark.parametrize(
     ("command", "heading"),
     [
-        ("etcd-resize help docs/lost-quorum.md", "# Repair by hand"),
-        ("etcd-resize help docs/lost-quorum.md#log-in-to-an-instance", "## Log in to an instance"),
         (
-            "etcd-resize help docs/tls.md#change-the-certificate-authority",
+            "etcd-resize help docs/guides/tls.md#change-the-certificate-authority",
             "## Change the certificate authority",
         ),
-        ("etcd-resize help docs/patroni.md#the-safe-order", "# Patroni without a pause: the safe order"),
-        ("etcd-resize help docs/operations.md#disk-full.", "# Disk full"),
         ("etcd-resize help tls#section-of-a-later-release", "# TLS"),
-        ("etcd-resize help ignition", "## Ignition"),
-        ("etcd-resize help docs/dialects/cloud-init.md#a-mirror", "### A mirror"),
-        ("etcd-resize help cloud-init#a-section-that-is-gone", "## cloud-init"),
-        ("etcd-resize help docs/guides/existing-cluster.md#with-tls", "### With TLS"),
-        ("etcd-resize help failed-snapshot#s3-bucket-keys", "### KMS key is unusable"),
         ("etcd-resize help repair", "## repair"),
         ("etcd-resize help client add", "### client add"),
         ("etcd-resize help lost quorum", "# Lost quorum"),
@@ -84,10 +75,10 @@ def test_section_includes_its_subsections_and_comments_in_code() -> None:
 def test_error_that_names_a_page_ends_with_the_command_that_prints_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def fail_as_an_old_stack(*_: object) -> int:
-        raise CommandError("make room as docs/operations.md#disk-full says")
+    def fail_with_a_link(*_: object) -> int:
+        raise CommandError("make room as docs/incidents/disk-full.md says")
 
-    monkeypatch.setattr(status_command, "run", fail_as_an_old_stack)
+    monkeypatch.setattr(status_command, "run", fail_with_a_link)
     assert main(["status"]) == 1
     assert main(capsys.readouterr().err.partition("run: etcd-resize ")[2].split()) == 0
     assert capsys.readouterr().out.startswith("# Disk full")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from etcd_resize.model.recovery.preview import RecoveryPreview
 from etcd_resize_cli.repair.messages.confirmation import describe_restore
 from etcd_resize_cli.subcommands.restore import _print_undo_command
 
@@ -31,4 +32,6 @@ def test_undo_names_only_the_newest_data_that_this_restore_has_saved(
     ("version", "expected"), [("3.6.18", False), ("3.5.10", False), ("3.5.9", True), ("", True)]
 )
 def test_watchers_are_mentioned_unless_etcd_is_known_to_notify_them(version: str, *, expected: bool) -> None:
-    assert ("clients that watch" in "".join(describe_restore(None, "", "auto", version))) == expected
+    assert (
+        "clients that watch" in "".join(describe_restore(RecoveryPreview(), "", "auto", version))
+    ) == expected

@@ -33,6 +33,8 @@ FUNCTION_SUFFIXES = {
     "Provider": "resize",
 }
 """The end of each function's name, by logical ID."""
+WATCH_FUNCTIONS = {"ClusterHealth", "ClusterMaintenance"}
+"""The functions that belong to the nested stack ``Watch``."""
 PROVIDER_HANDLERS = {
     "client": handle_client_certificate_request,
     "isolate": handle_isolation_request,
@@ -60,10 +62,15 @@ class SimulatedCluster:
         self.stack.resources["Cluster"] = ResourceRecord(
             "Custom::EtcdCluster", "etcd/cluster", delete=self._delete_cluster
         )
+        self.watch_stack = account.cloudformation.add_stack("etcd-Watch-ABCDEF")
+        self.stack.resources["Watch"] = ResourceRecord(
+            STACK_TYPE, self.watch_stack.id, delete=self.watch_stack.delete, is_independent=True
+        )
         for logical_id, suffix in FUNCTION_SUFFIXES.items():
+            owner = self.watch_stack if logical_id in WATCH_FUNCTIONS else self.stack
             name = f"etcd-etcd-{suffix}"
             account.lambda_.functions[name] = partial(self._invoke_function, suffix)
-            self.stack.resources[logical_id] = ResourceRecord(
+            owner.resources[logical_id] = ResourceRecord(
                 "AWS::Lambda::Function",
                 name,
                 delete=partial(self._delete_function, name),
@@ -80,7 +87,7 @@ class SimulatedCluster:
         """End an operation in a failed status, and remove the resources that it would have deleted."""
         self._refresh_service("cloudformation")
         if status == "DELETE_FAILED":
-            for logical_id in FUNCTION_SUFFIXES:
+            for logical_id in ("Watch", "Inside", "Provider"):
                 self.stack.resources.pop(logical_id).delete()
         elif status == "ROLLBACK_COMPLETE":
             self.stack.resources.clear()

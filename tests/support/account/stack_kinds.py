@@ -55,6 +55,14 @@ def create_failed_stack(status: str) -> SimulatedCluster:
     return cluster
 
 
+def build_template_of_release(release: str) -> dict[str, Any]:
+    """Return the current template.yaml with the number of another release. This needs no history."""
+    template: dict[str, Any] = copy.deepcopy(dict(TEMPLATE))
+    template["Metadata"]["AWS::ServerlessRepo::Application"]["SemanticVersion"] = release
+    template["Resources"]["Settings"]["Properties"]["Release"] = release
+    return template
+
+
 @cache
 def read_released_template(release: str) -> dict[str, Any]:
     """Return the template.yaml of a release."""

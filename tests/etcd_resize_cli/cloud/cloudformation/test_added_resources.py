@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from functools import cache
 from typing import Any
 
@@ -19,6 +18,7 @@ from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, classify
 from etcd_resize_cli.cloud.cloudformation.stacks import parse_template_body
 from scripts.history import list_releases, read_release_files
 from scripts.release import read_version
+from tests.support.account import stack_kinds
 from tests.support.checkout.sam_transform import transform_templates
 
 TEMPLATE_NAMES = ("template.yaml", *NESTED_TEMPLATE_PATTERNS, "role.yaml", "prefix-role.yaml")
@@ -40,7 +40,8 @@ def test_each_release_is_recognized_with_its_resources_and_its_nested_stacks() -
         assert (classify_template(template) == StackKind.PROJECT) == (name == "template.yaml"), release
 
         for logical_id, resource in template["Resources"].items():
-            assert is_declared(logical_id, name, release), (release, name)
+            is_retired = name == "template.yaml" and logical_id in RETIRED_RESOURCES
+            assert is_retired or is_declared(logical_id, name), (release, name, logical_id)
             if resource["Type"] == STACK_RESOURCE_TYPE:
                 assert NESTED_TEMPLATE_PATTERNS[resource["Properties"]["TemplateURL"]].fullmatch(logical_id)
 
@@ -52,24 +53,42 @@ def test_retired_resources_are_exactly_those_that_sam_generates_only_for_earlier
     templates = [entry for entry in (*read_released_templates(), *current) if "role" not in entry[1]]
     processed_templates = transform_templates([template for _, _, template in templates])
 
-    last_releases: dict[tuple[str, str], str] = {}
+    retired = set()
     for (release, name, _), processed in zip(templates, processed_templates, strict=True):
         assert (classify_template(processed) == StackKind.PROJECT) == (name == "template.yaml"), release
-        for logical_id in processed["Resources"]:
-            if not is_declared(logical_id, name, "99.0.0"):
-                last_releases[name, logical_id] = release
+        retired |= {(name, key) for key in processed["Resources"] if not is_declared(key, name)}
 
-    retired: dict[str, dict[str, tuple[str, ...]]] = defaultdict(dict)
-    for (name, logical_id), release in sorted(last_releases.items()):
-        retired[name][release] = (*retired[name].get(release, ()), logical_id)
-    assert retired == RETIRED_RESOURCES, (
+    assert retired == {("template.yaml", logical_id) for logical_id in RETIRED_RESOURCES}, (
         "list the resources that the templates no longer have in RETIRED_RESOURCES"
     )
 
 
 @pytest.mark.parametrize(
-    "logical_id",
-    ["Orders", "ProviderAlarm", "ProviderNightly", "SnapshotsCopy", "Member8", "Dashboard", "S3Endpoint"],
+    "logical_id", ["Orders", "ProviderAlarm", "ProviderNightly", "SnapshotsCopy", "Member8", "Dashboard"]
 )
-def test_resource_with_a_similar_or_a_retired_name_belongs_to_the_user(logical_id: str) -> None:
-    assert not is_declared(logical_id, "template.yaml", "0.16.0")
+def test_resource_with_a_similar_name_belongs_to_the_user(logical_id: str) -> None:
+    assert not is_declared(logical_id, "template.yaml")
+
+
+@pytest.mark.parametrize(("release", "is_refused"), [("0.19.0", False), (read_version(), True)])
+def test_resource_with_a_retired_name_belongs_to_the_user_after_the_update(
+    release: str, *, is_refused: bool
+) -> None:
+    cluster = stack_kinds.create_project_stack()
+    cluster.stack.template = stack_kinds.build_template_of_release(release)
+    stack_kinds.add_resource(cluster.stack, "HealthLog", "AWS::Logs::LogGroup")
+
+    terminal = cluster.account.run("etcd-resize deploy --yes")
+
+    assert terminal.exit_status == int(is_refused), terminal.output
+    assert ("HealthLog" in terminal.output) == is_refused
+
+
+def test_resource_of_a_later_release_is_not_blamed_on_the_user() -> None:
+    cluster = stack_kinds.create_edited_stack()
+    cluster.stack.template = stack_kinds.build_template_of_release("99.0.0")
+
+    error = cluster.account.run("etcd-resize deploy --yes").error
+
+    assert "has release 99.0.0" in error
+    assert "edited template" not in error

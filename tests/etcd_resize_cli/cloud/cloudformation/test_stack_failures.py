@@ -20,7 +20,6 @@ from etcd_resize_cli.cloud.cloudformation.stack_failures import (
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.deployment.messages.failure_report import explain_cancelled_update, format_failures
-from scripts.why import format_failure_lines
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services.stacks import STACK_TYPE
 
@@ -184,19 +183,6 @@ def test_failure_report_includes_advice_for_known_aws_errors() -> None:
             " (docs/reference/custom-resources.md)."
         ),
     ]
-
-
-def test_machine_readable_output_keeps_format_of_releases_0_2_and_0_3() -> None:
-    at = datetime(2026, 1, 2, 3, 4, 5, 600000, UTC)
-    failed = [
-        StackFailure(at, "etcd", "Settings", "one\nreason"),
-        StackFailure(at, "etcd", "Cluster", "another"),
-    ]
-    assert format_failure_lines(failed).splitlines(keepends=True) == [
-        "2026-01-02T03:04:05.600000+00:00\tetcd\tSettings\tone reason\n",
-        "2026-01-02T03:04:05.600000+00:00\tetcd\tCluster\tanother\n",
-    ]
-    assert format_failure_lines([]) == "", "also if nothing has failed"
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,10 @@ from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize_cli.cloud.cloudformation import stacks
-from etcd_resize_cli.diagnosis.output import member_logs
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
 from tests.support.account.fake_account import FakeAccount
-from tests.support.account.services import ACCESS_DENIED, build_error
+from tests.support.account.services import ACCESS_DENIED
 from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.services.stacks import STACK_TYPE, ResourceRecord, StackRecord
 
@@ -92,7 +91,7 @@ def test_the_endpoints_are_addresses_if_clients_cannot_use_the_names(account: Fa
         assert describe_stack(account).get_output("ClientEndpoints") == ADDRESS_URL
 
 
-def test_the_names_of_an_earlier_release_come_from_a_members_stack(
+def test_names_that_the_stored_state_lacks_come_from_a_members_stack(
     account: FakeAccount, member: StackRecord
 ) -> None:
     store_state(account, replace(build_state(), dns_names=()))
@@ -110,12 +109,6 @@ def test_what_cannot_be_read_is_unknown_until_it_can_be_read(account: FakeAccoun
         stack.get_output("ClientEndpoints")
     account.responses.clear()
     assert stack.get_output("ClientEndpoints") == DOMAIN_URL
-
-
-def test_an_unreadable_template_does_not_count_as_an_earlier_release(account: FakeAccount) -> None:
-    account.responses["get_template"] = build_error("Throttling")
-    with pytest.raises(CommandError, match="its output MemberLogs cannot be found"):
-        member_logs.print_member_log(account.connect(), describe_stack(account), "etcd-1", 1)
 
 
 def test_a_bucket_that_a_failed_deletion_has_retained_is_found(

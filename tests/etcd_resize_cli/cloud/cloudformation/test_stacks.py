@@ -51,7 +51,7 @@ def test_failed_rollback_recommends_repair() -> None:
         ("ROLLBACK_FAILED", "the first deploy of etcd failed: etcd-resize why says why"),
         ("CREATE_FAILED", "can only be deleted: run etcd-resize delete"),
         ("CREATE_IN_PROGRESS", "CloudFormation is changing the stack etcd"),
-        ("UPDATE_COMPLETE", "If it runs an earlier release, run etcd-resize deploy first"),
+        ("UPDATE_COMPLETE", "has no output ClientEndpoints"),
     ],
 )
 def test_connect_says_why_a_stack_has_no_endpoints(status: str, reason: str) -> None:

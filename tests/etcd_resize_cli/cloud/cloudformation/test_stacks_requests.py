@@ -1,4 +1,4 @@
-"""Test that the command's requests and their responses keep the JSON of release 0.8."""
+"""Test that the command's requests and their responses keep the JSON of release 0.19."""
 
 from __future__ import annotations
 
@@ -94,11 +94,10 @@ RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any
     (PrefixRestoreRequest("s", "r", "create-secret", "", "Lw==", "s3://b/k"), "resize",
      {"restore_prefix": {"stack": "s", "run": "r", "action": "create-secret", "proof": "", "prefix": "Lw==",
                          "source": "s3://b/k", "overwrite": False, "plan": None}}, {}),
-    # Release 0.9 has added this request.
     (IsolationRequest("s", ("etcd-1",)), "resize", {"isolate": {"stack": "s", "members": ["etcd-1"]}},
      {"etcd-1": "s3://b/k"}),
 ]  # fmt: skip
-"""Each request with the function, the event and a response of release 0.8. Never change the JSON."""
+"""Each request with the function, the event and a response of release 0.19. Never change the JSON."""
 
 
 def create_account(response: object, *, failed: bool = False) -> FakeAccount:
@@ -113,7 +112,7 @@ def create_account(response: object, *, failed: bool = False) -> FakeAccount:
 def test_request_and_response_have_the_recorded_json(
     operation: FunctionOperation[Any], function: str, event: dict[str, Any], response: dict[str, Any]
 ) -> None:
-    """Release 0.8 also sent some arguments that had their default values, which every release supplies itself."""
+    """A request may omit the arguments that have their default values, because the function supplies them."""
     account = create_account(response)
     assert to_dict(send_request(account.connect(), STACK, operation)).items() >= response.items()
     (invocation,) = account.list_requests("invoke")
@@ -168,15 +167,3 @@ def test_refusal_or_unexpected_response_becomes_one_message(response: object, re
 def test_response_may_lack_optional_keys_and_keeps_unknown_keys() -> None:
     response = {"Authentication": "enabled", "Users": {}, "Unowned": [], "Later": 1}
     assert to_dict(send_request(create_account(response).connect(), STACK, upkeep.ListUsers())) == response
-
-
-@pytest.mark.parametrize(
-    ("operation", "reason"),
-    [(upkeep.ListUsers(), "an earlier release"), (upkeep.CreateSnapshot(), "^invalid$")],
-)
-def test_invalid_request_suggests_an_upgrade_only_if_some_release_lacks_the_operation(
-    operation: FunctionOperation[Any], reason: str
-) -> None:
-    account = create_account({"errorType": "InvalidRequest", "errorMessage": "invalid"}, failed=True)
-    with pytest.raises(CommandError, match=reason):
-        send_request(account.connect(), STACK, operation)

@@ -99,11 +99,10 @@ def test_odd_value_hides_no_new_problem() -> None:
 @pytest.mark.parametrize(
     ("release", "command", "is_refused"),
     [
-        ("0.18.0", "replace --all", True),
-        ("0.7.0", "replace --all", False),
+        ("0.19.0", "replace --all", True),
         ("99.0.0", "replace --all", False),
         ("edited", "replace --all", False),
-        ("0.7.0", "deploy", True),
+        ("edited", "deploy", True),
     ],
 )
 def test_only_the_checks_of_known_functions_apply(release: str, command: str, *, is_refused: bool) -> None:

@@ -6,55 +6,12 @@ import re
 
 import pytest
 
-from etcd_resize_cli.cloud.iam.roles import ServiceRole
 from etcd_resize_cli.deployment.checks import kms_keys
-from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.fake_account import REGION, FakeAccount
 from tests.support.account.services import build_error
 
 OWN_KEY, FOREIGN_KEY = (f"arn:aws:kms:{REGION}:{digit * 12}:key/example" for digit in "02")
-REVISION_OF_RELEASE_0_14 = 30
-
-
-def build_role(prefix: str, revision: int) -> ServiceRole:
-    suffix = f"-{prefix}" if prefix else ""
-    iam = "arn:aws:iam::000000000000"
-    return ServiceRole(
-        f"{iam}:role/etcd-resize{suffix}", f"{iam}:policy/etcd-resize-functions{suffix}", revision, "", prefix
-    )
-
-
-@pytest.mark.parametrize(
-    ("prefix", "name", "value", "key", "needs_new_role"),
-    [
-        ("", "SnapshotKeyArn", OWN_KEY, "", False),
-        ("", "SnapshotCopyKeyArn", OWN_KEY, "", False),
-        ("", "SnapshotCopyKeyArn", FOREIGN_KEY, "", True),
-        ("", "RestoreFrom", "s3://backups/monday.db", OWN_KEY, False),
-        ("", "RestoreFrom", "s3://backups/monday.db", FOREIGN_KEY, True),
-        ("orders", "SnapshotKeyArn", FOREIGN_KEY, "", False),
-        ("orders", "SnapshotCopyKeyArn", OWN_KEY, "", True),
-        ("orders", "RestoreFrom", "s3://orders-snapshots-1/monday.db", OWN_KEY, False),
-        ("orders", "BaseUserData", "s3://documents/user-data", "", False),
-        ("orders", "BaseUserData", "s3://documents/user-data", OWN_KEY, True),
-        ("orders", "ExistingTlsBucketKey", "documents/authority.json", OWN_KEY, True),
-    ],
-)
-def test_role_must_be_updated_only_for_a_key_that_its_boundary_denies(
-    account: FakeAccount, prefix: str, name: str, value: str, key: str, *, needs_new_role: bool
-) -> None:
-    account.responses["head_object"] = lambda _: {"SSEKMSKeyId": key} if key else {}
-    connection, changed = account.connect(), {name: value}
-    kms_keys.require_role_allows_keys(
-        connection, build_role(prefix, kms_keys.FIRST_ROLE_REVISION_FOR_ALL_KEYS), changed
-    )
-    old_role = build_role(prefix, REVISION_OF_RELEASE_0_14)
-    if needs_new_role:
-        with pytest.raises(CommandError, match=f"the KMS key that {name} needs: run etcd-resize role"):
-            kms_keys.require_role_allows_keys(connection, old_role, changed)
-    else:
-        kms_keys.require_role_allows_keys(connection, old_role, changed)
 
 
 @pytest.mark.parametrize(
@@ -64,10 +21,9 @@ def test_role_must_be_updated_only_for_a_key_that_its_boundary_denies(
         ({}, "CUSTOMER", ""),
         ({"SnapshotKeyArn": ""}, "AWS", "lets every reader of the bucket use it"),
         ({"SnapshotKeyArn": OWN_KEY}, "AWS", ""),
-        ({"ClusterSize": "3"}, "CUSTOMER", "deploy this release without a key first"),
     ],
 )
-def test_new_key_must_protect_the_data_and_allow_a_rollback(
+def test_new_key_must_protect_the_data(
     account: FakeAccount, before: dict[str, str], manager: str, refusal: str
 ) -> None:
     account.responses["describe_key"] = lambda _: {"KeyMetadata": {"KeyManager": manager}}

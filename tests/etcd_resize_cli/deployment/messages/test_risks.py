@@ -67,7 +67,7 @@ NAMED_STACK = Stack("etcd", "", "", {"ClusterSize": "2", "Domain": ""}, {"Domain
 
 
 def build_state(*advertised_names: str | None, endpoints: str = "") -> State:
-    """Build a state with one member for each name. None stands for a member of release 0.9."""
+    """Build a state with one member for each name. None stands for a stored member without settings."""
     members = tuple(
         ManagedMember(
             DesiredMember(Identity("etcd", f"etcd-{number}", f"10.0.0.{number}"), f"i-{number}"),

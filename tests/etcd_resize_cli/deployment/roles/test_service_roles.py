@@ -127,7 +127,7 @@ def test_deploy_gives_an_existing_stack_the_boundary_first(account: FakeAccount)
     assert update["Parameters"] == [{"ParameterKey": "PermissionsBoundary", "ParameterValue": BOUNDARY_ARN}]
 
 
-ROLE_REVISION_OF_0_17 = 35
+LAST_ROLE_REVISION_WITHOUT_TOPIC = 36
 EMAIL = {"AlarmEmail": "on-call@example.com"}
 
 
@@ -137,8 +137,8 @@ EMAIL = {"AlarmEmail": "on-call@example.com"}
 def test_alarm_email_is_refused_in_advance_under_a_role_that_cannot_create_the_topic(
     account: FakeAccount, stack: Stack | None
 ) -> None:
-    _add_role(account, ROLE_REVISION_OF_0_17)
-    with pytest.raises(CommandError, match=r"too old .* AlarmEmail: run etcd-resize role$") as refusal:
+    _add_role(account, LAST_ROLE_REVISION_WITHOUT_TOPIC)
+    with pytest.raises(CommandError, match=r"older than this release.*: run etcd-resize role") as refusal:
         service_roles.choose_service_role_and_prepare_stack(_set_up_changer(account, stack), EMAIL)
     assert refusal.value.command == "etcd-resize role"
     assert account.list_requests("create_change_set") == []
@@ -146,20 +146,6 @@ def test_alarm_email_is_refused_in_advance_under_a_role_that_cannot_create_the_t
     _add_role(account, roles.get_bundled_role_revision())
     ready, _ = service_roles.choose_service_role_and_prepare_stack(_set_up_changer(account, stack), EMAIL)
     assert ready.role in {"", ROLE.arn}
-
-
-@pytest.mark.parametrize(
-    ("role", "requested"),
-    [
-        (ROLE.arn, {}),
-        (ROLE.arn, {"RestartMembers": "on", "AlarmEmail": "", "AlarmTopicArn": "arn:topic"}),
-        (CUSTOM_ROLE_ARN, EMAIL),
-    ],
-)
-def test_older_role_refuses_nothing_else(account: FakeAccount, role: str, requested: dict[str, str]) -> None:
-    _add_role(account, ROLE_REVISION_OF_0_17)
-    changer = _set_up_changer(account, _build_stack(role, BOUNDARY_ARN))
-    assert service_roles.choose_service_role_and_prepare_stack(changer, requested)[1] == requested
 
 
 def test_resize_leaves_a_stack_without_a_role_as_it_is(account: FakeAccount) -> None:
