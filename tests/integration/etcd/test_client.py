@@ -354,7 +354,7 @@ def test_nospace_alarm_allows_membership_changes_and_blocks_writes_until_disarme
         lambda: gateway.observe_cluster().alarms == (Alarm("NOSPACE", full.id, full.label),), "the alarm"
     )
     with pytest.raises(Refused, match="database space exceeded"):
-        gateway.publish("key", "text")
+        gateway.measure_write_latency(full, "key", "text")
     add_learner_with_retries(gateway, build_peer_url(world.addresses[3]), world.wait_briefly)
     world.start_member("m4", world.addresses[3], gateway.observe_cluster())
     wait_until(lambda: is_serving(gateway, "m4"), "m4 started")
@@ -365,7 +365,7 @@ def test_nospace_alarm_allows_membership_changes_and_blocks_writes_until_disarme
     assert gateway.observe_cluster().find_alarms("NOSPACE")
     gateway.disarm()
     wait_until(lambda: gateway.observe_cluster().alarms == (), "the alarm is off")
-    gateway.publish("key", "text")
+    gateway.measure_write_latency(get_member(gateway, "m4"), "key", "text")
 
 
 # --- Tests that need real etcd ---
@@ -454,7 +454,7 @@ def test_corruption_alarm_for_an_unknown_member_blocks_all_writes(real: RealBack
         client.maintenancestub.Alarm(raised)
     assert gateway.observe_cluster().alarms == (Alarm("CORRUPT", 0, UNKNOWN_MEMBER_LABEL),)
     with pytest.raises(Retryable, match="corrupt"):
-        gateway.publish("key", "text")
+        gateway.delete_key("key")
 
 
 def test_hanging_member_does_not_block_the_view_of_the_others(real: RealBackend) -> None:

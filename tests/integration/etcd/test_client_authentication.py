@@ -160,8 +160,9 @@ def add_and_remove_member(cluster: AuthCluster) -> None:
     cluster.enable_auth()
     with cluster.connect(RESIZER) as gateway:
         assert gateway.observe_cluster().has_quorum
+        (first,) = gateway.observe_cluster().voters
         for number in range(20):
-            gateway.publish("key", str(number))
+            gateway.measure_write_latency(first, "key", str(number))
         machine = add_second_voter(cluster, gateway)
         leader = gateway.observe_cluster().leader
         assert leader

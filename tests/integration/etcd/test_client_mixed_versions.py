@@ -137,7 +137,7 @@ def send_user_requests(client: EtcdClient, urls: Sequence[str], *, has_passwords
 
 
 def send_key_requests(client: EtcdClient) -> None:
-    client.publish("/app/config", "text")
+    client.measure_write_latency(client.observe_cluster().voters[0], "/app/config", "text")
     assert client.first_keys([(b64encode(b"/app/").decode(), b64encode(b"/app0").decode())]) != [""]
     assert client.read_sibling_keys(["config"])
     transaction = key_values._build_transaction([key_values.GuardedWrite(b"/app/new", b"text", 0)])

@@ -137,10 +137,10 @@ def test_undo_is_stored_before_the_first_member_resumes() -> None:
 def test_overtaken_undo_resumes_no_further_member() -> None:
     """The new holder of the lock may be a recovery that starts another cluster."""
     world = create_stack_whose_restore_is_undone()
-    world.call_after_change("wake etcd-1", lambda: take_over_stack_lock(world))
+    world.call_after_change("wake etcd-2", lambda: take_over_stack_lock(world))
     with pytest.raises(CommandError):
         restore(world)
-    assert [line for line in world.etcd.history if line.startswith("wake")] == ["wake etcd-1"]
+    assert [line for line in world.etcd.history if line.startswith("wake")] == ["wake etcd-2"]
 
 
 def test_repeated_restore_still_requires_the_last_snapshot_of_the_cluster_that_it_has_stopped() -> None:

@@ -274,6 +274,8 @@ def test_last_snapshot_of_a_restore_is_not_from_the_corrupt_member() -> None:
 
 def test_restore_keeps_the_newest_data_in_a_last_snapshot() -> None:
     world = create_damaged_stack(3)
+    for machine in world.machines.values():
+        machine.free_bytes = 1024**3  # Without room for staging, the revisions come from the stopped members.
     add_readable_snapshot(world)
     world.call_after_change(
         "rest etcd-1", lambda: setattr(get_member_machine(world, 2), "revision", 103)
@@ -397,16 +399,13 @@ def test_stack_without_data_and_snapshots_can_be_deleted() -> None:
     world.send_cluster_event(world.member_entries, action="Delete")
 
 
-@pytest.mark.parametrize("can_resume", [True, False], ids=["current agent", "agent of release 0.5"])
-def test_repair_that_finds_no_data_ends_and_resumes_the_members_if_it_can(*, can_resume: bool) -> None:
+def test_repair_that_finds_no_data_ends_and_resumes_the_members() -> None:
     """A member whose volume is only unmounted must be able to start once the volume is back."""
     world = create_damaged_stack(1, dead=(1,))
     machine = get_member_machine(world, 1)
     machine.has_data = False
-    if not can_resume:
-        machine.upload = None
     assert request_recovery(world) == {"NoData": ""}
-    assert world.etcd.history == (["rest etcd-1", "wake etcd-1"] if can_resume else ["rest etcd-1"])
+    assert world.etcd.history == ["rest etcd-1", "wake etcd-1"]
     assert not world.stack().state.recovery.unfinished
 
 
@@ -501,23 +500,6 @@ def test_lost_agent_response_does_not_affect_repair(do: str, monkeypatch: pytest
     assert request_recovery(world) == {"Replace": "etcd-1, etcd-3"}
     assert lost
     assert world.list_member_names() == ["etcd-2"]
-
-
-def test_repair_is_refused_for_survivor_of_older_release() -> None:
-    world = create_damaged_stack(3, gone=(1, 3))
-    state, version = world.bucket.states[events.STATE_PREFIX]
-    members = tuple(replace(managed, settings=(("Release", "0.4.0"),)) for managed in state.members)
-    world.bucket.states[events.STATE_PREFIX] = (replace(state, members=members), version)
-    assert "etcd-2 were created by an older release" in request_recovery(world)["Refused"]
-    assert not world.etcd.history
-
-
-def test_survivor_of_release_0_10_does_not_count_as_older_than_release_0_5() -> None:
-    world = create_damaged_stack(3, gone=(1, 3))
-    state, version = world.bucket.states[events.STATE_PREFIX]
-    members = tuple(replace(managed, settings=(("Release", "0.10.0"),)) for managed in state.members)
-    world.bucket.states[events.STATE_PREFIX] = (replace(state, members=members), version)
-    assert request_recovery(world) == {"Replace": "etcd-1, etcd-3"}
 
 
 def test_nothing_is_replaced_automatically_during_a_repair() -> None:

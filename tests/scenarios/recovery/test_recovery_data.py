@@ -214,26 +214,6 @@ def test_new_stack_revokes_leases_of_its_snapshot(leases: dict[str, str], *, rev
     assert ("/restore/revoked/" in get_bootstrap_source(world)) == revokes
 
 
-def test_recovery_works_on_release_0_5_instances_and_reports_limitations() -> None:
-    world = create_damaged_stack(3)
-    for etcd in world.machines.values():
-        etcd.upload = None
-    snapshot = take_fake_snapshot(world, 50)
-    world.bucket.surveys[snapshot] = LOCK_LEASES
-    text = "\n".join(confirmation.describe_restore(fetch_preview(world, snapshot=snapshot), "", "auto"))
-    assert "created etcd-1, etcd-2, etcd-3, so the last snapshot is taken while clients still write" in text
-    assert request_recovery(world, snapshot=snapshot) == {"Replace": ""}
-    assert world.etcd.history[0].startswith("snapshot ")
-    assert "/restore/revoked/" in get_bootstrap_source(world)
-    terminate_members(world, 1, 2)
-    assert (
-        "If the cluster continues from etcd-3, no lease can be revoked, because an earlier release created it"
-        in format_repair_prompt(world)
-    )
-    assert request_recovery(world, "run-2", least=50) == {"Replace": "etcd-1, etcd-2"}
-    assert get_bootstrap_source(world) == "data"
-
-
 def test_failed_upload_is_reported_and_repair_can_use_local_data() -> None:
     world = create_damaged_stack(3, gone=(1, 2))
     get_member_machine(world, 3).unsendable = True
@@ -271,15 +251,8 @@ def set_on_all_instances(attribute: str) -> Callable[[FakeStack], None]:
     return change
 
 
-def mark_members_as_release_0_4(world: FakeStack) -> None:
-    now, version = world.bucket.states[events.STATE_PREFIX]
-    members = tuple(replace(managed, settings=(("Release", "0.4.0"),)) for managed in now.members)
-    world.bucket.states[events.STATE_PREFIX] = (replace(now, members=members), version)
-
-
 FOREIGN_MEMBER = Member(1, "more-1", ("http://10.9.9.1:2380",), ("http://10.9.9.1:2379",))
 REFUSALS: dict[str, tuple[bool, Callable[[FakeStack], object]]] = {
-    "run etcd-resize replace --all first": (True, mark_members_as_release_0_4),
     "cannot read": (True, lambda world: world.bucket.restorations.clear()),
     "is a snapshot of another cluster": (
         True,
@@ -291,7 +264,7 @@ REFUSALS: dict[str, tuple[bool, Callable[[FakeStack], object]]] = {
     "needs the role root": (True, lambda world: setattr(world.etcd, "forbidden", "needs the role root")),
     "has members outside this stack": (True, lambda world: world.etcd.members.append(FOREIGN_MEMBER)),
     "unchanged: cannot take the last snapshot": (False, set_on_all_instances("unsendable")),
-    "unchanged: etcd-3 cannot restore": (False, set_on_all_instances("unrestorable")),
+    "unchanged: etcd-1 cannot restore": (False, set_on_all_instances("unrestorable")),
 }
 """For each message fragment: whether the preview detects the problem, and a function that causes it."""
 
@@ -317,7 +290,6 @@ def test_refused_restore_changes_nothing(message: str) -> None:
 @pytest.mark.parametrize(
     ("message", "asked", "cause"),
     [
-        ("created by an older release", {}, mark_members_as_release_0_4),
         ("revision 105 is no longer there", {"least": 105}, lambda _: None),
         ("has just lost its quorum", {"lossless": True}, lambda _: None),
         ("cannot upload its data", {"least": 100}, set_on_all_instances("unsendable")),

@@ -207,7 +207,7 @@ def test_silent_abandoned_member_leaves_the_way_through_an_update_open() -> None
     assert world.state.restarts_on_new_instances
 
 
-def test_first_recovery_of_release_0_17_proves_the_way_back() -> None:
+def test_first_recovery_that_was_stored_without_fallback_instances_proves_the_way_back() -> None:
     world = situations.return_abandoned_cluster()
     edit_recovery(world, fallback_instances=None)
     writes = world.collect_kept_writes()
@@ -372,13 +372,13 @@ def test_command_keeps_the_instance_if_the_functions_do_not_notice_its_return(
     world = situations.return_abandoned_cluster()
     serve_request = procedure._serve_request
 
-    def serve_as_release_0_17(services: object, request: RecoveryRequest, deadline: float) -> object:
+    def serve_without_noticing(services: object, request: RecoveryRequest, deadline: float) -> object:
         with monkeypatch.context() as patch:
             patch.setattr(stakes, "list_returned_members", lambda *_: [])
             patch.setattr(sources, "list_fallback_instances", lambda *_: ())
-            return serve_request(services, replace(request, readmits=False), deadline)
+            return {"Returned": ""} if request.readmits else serve_request(services, request, deadline)
 
-    monkeypatch.setattr(procedure, "_serve_request", serve_as_release_0_17)
+    monkeypatch.setattr(procedure, "_serve_request", serve_without_noticing)
     instances = set(world.hosts)
 
     refusal = run(world, "etcd-resize repair --yes")

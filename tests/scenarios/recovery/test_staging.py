@@ -68,12 +68,8 @@ def test_single_member_stages_its_own_data() -> None:
     assert get_host(world, 1).has_used_staged_data
 
 
-@pytest.mark.parametrize("has_old_agent", [False, True])
-def test_leader_stops_after_its_followers_have_stopped_unless_its_agent_is_old(
-    monkeypatch: pytest.MonkeyPatch, *, has_old_agent: bool
-) -> None:
+def test_leader_stops_after_its_followers_have_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     world, commands, send_command = create_stack(3), list[str](), SimulatedStack.send_command
-    get_host(world, 1).staging = None if has_old_agent else StagingResult()
     sent_at: dict[str, float] = {}
 
     def stop_followers_slowly(self: SimulatedStack, identity: Identity, text: str) -> None:
@@ -92,8 +88,8 @@ def test_leader_stops_after_its_followers_have_stopped_unless_its_agent_is_old(
 
     monkeypatch.setattr(SimulatedStack, "send_command", stop_followers_slowly)
     restore(world)
-    assert (sent_at["etcd-1"] > sent_at["etcd-3"] + 10) is not has_old_agent
-    assert commands.count("REST\nSERVING\n") == 3 - has_old_agent
+    assert sent_at["etcd-1"] > sent_at["etcd-3"] + 10
+    assert commands.count("REST\nSERVING\n") == 3
 
 
 def test_writes_during_the_staging_are_in_the_last_snapshot() -> None:
@@ -178,8 +174,9 @@ def test_staging_leaves_room_for_etcd(missing_bytes: int, steps: list[str]) -> N
 
 
 OBSTACLES: dict[str, Callable[[SimulatedStack], object]] = {
-    "older agents": lambda world: [setattr(get_host(world, number), "staging", None) for number in (2, 3)],
-    "unknown space": lambda world: [setattr(host, "free_bytes", None) for host in world.hosts.values()],
+    "unknown space": lambda world: [
+        setattr(host.machine, "free_bytes", None) for host in world.hosts.values()
+    ],
     "silent member": lambda world: setattr(get_host(world, 3), "is_firewalled", True),
     "crashed member": lambda world: setattr(get_host(world, 3), "has_crashed", True),
     "no quorum": lambda world: [setattr(get_host(world, number), "has_crashed", True) for number in (1, 3)],

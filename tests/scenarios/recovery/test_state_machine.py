@@ -80,7 +80,7 @@ INTERRUPTIONS = RANDOMS.map(
     lambda random: (
         random.choice(PHASES),
         random.choice((0, 0, 1, 2)),
-        random.choice(("kill", "kill", "kill and roll back", "crash", "stop", "terminate")),
+        random.choice(("kill", "kill", "kill and drop the phase", "crash", "stop", "terminate")),
     )
 )
 
@@ -400,8 +400,8 @@ class RecoveryStateMachine(RuleBasedStateMachine):
             if remaining != -1:
                 return
             self.transcript.append(f"{event} in the phase {phase}")
-            if event == "kill and roll back":
-                self.world.drop_fields_unknown_to_release_0_6()
+            if event == "kill and drop the phase":
+                self.world.store_recovery_without_phase()
                 self.ledger.keep_consent_after_recovery()
             if event.startswith("kill"):
                 raise Killed
@@ -572,7 +572,7 @@ def test_random_sequences(seed_value: int, examples: int) -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("event", ["kill", "kill and roll back", "stop"])
+@pytest.mark.parametrize("event", ["kill", "kill and drop the phase", "stop"])
 @pytest.mark.parametrize("phase", PHASES)
 def test_advice_leads_out_of_an_interruption_in_each_phase(phase: str, event: str) -> None:
     """The random sequences reach some phases only rarely, so this test interrupts each of them."""
@@ -588,7 +588,7 @@ def test_advice_leads_out_of_an_interruption_in_each_phase(phase: str, event: st
     machine.teardown()
 
 
-@pytest.mark.parametrize("event", ["kill", "kill and roll back"])
+@pytest.mark.parametrize("event", ["kill", "kill and drop the phase"])
 def test_advice_leads_out_if_only_a_given_up_member_outlives_an_interrupted_repair(event: str) -> None:
     machine = RecoveryStateMachine()
     machine.create_stack(3)

@@ -169,11 +169,11 @@ def test_refused_restore_starts_the_instances_again_that_it_has_stopped() -> Non
 
 
 def interrupt(phase: str) -> SweptStack:
-    """Leave a restore whose function has died after its first member, etcd-1, has taken a write."""
+    """Leave a restore whose function has died after its first member, etcd-2, has taken a write."""
     world = situations.create_healthy_stack()
     interrupt_restore(world, phase)
     assert world.write()
-    assert [host.name for host in world.list_serving_hosts()] == ["etcd-1"]
+    assert [host.name for host in world.list_serving_hosts()] == ["etcd-2"]
     return world
 
 
@@ -181,7 +181,7 @@ def interrupt(phase: str) -> SweptStack:
 def test_unfinished_recovery_starts_only_its_first_member(phase: str) -> None:
     world = interrupt(phase)
     writes = get_served_writes(world)
-    first = get_instance(world, 1)
+    first = get_instance(world, 2)
     account = SweptCluster(set_power(world, 1, 2, 3, is_powered=False)).account
 
     account.run("etcd-resize repair").check_exit_status()
@@ -191,16 +191,16 @@ def test_unfinished_recovery_starts_only_its_first_member(phase: str) -> None:
 
 
 def test_first_member_that_cannot_start_is_not_exchanged_for_the_old_data() -> None:
-    world = set_power(interrupt(BOOTSTRAPPING), 1, is_powered=False)
-    world.mishaps.add(Mishap.NO_CAPACITY, get_instance(world, 1))
-    assert find_offer(run(world, "etcd-resize repair --yes")) == "etcd-resize repair --give-up etcd-1"
+    world = set_power(interrupt(BOOTSTRAPPING), 2, is_powered=False)
+    world.mishaps.add(Mishap.NO_CAPACITY, get_instance(world, 2))
+    assert find_offer(run(world, "etcd-resize repair --yes")) == "etcd-resize repair --give-up etcd-2"
 
 
 def test_repeated_restore_saves_the_writes_of_its_first_attempt() -> None:
     world = interrupt(JOINING)
     writes = world.collect_kept_writes()
     snapshot = [uri for uri in world.bucket.snapshots if "/last-" not in uri][-1]
-    situations.break_hosts(world, 1, has_crashed=True)
+    situations.break_hosts(world, 2, has_crashed=True)
 
     run(world, f"etcd-resize restore {snapshot}").check_exit_status()
 
@@ -340,8 +340,8 @@ def test_refusal_is_about_the_data_if_no_snapshot_can_be_decrypted_and_no_member
 def test_restart_brings_the_hanging_first_member_of_an_unfinished_recovery_back() -> None:
     world = interrupt(JOINING)
     writes = get_served_writes(world)
-    situations.break_hosts(world, 1, has_crashed=True)
-    world.mishaps.add(Mishap.SILENT_AGENT, get_instance(world, 1))
+    situations.break_hosts(world, 2, has_crashed=True)
+    world.mishaps.add(Mishap.SILENT_AGENT, get_instance(world, 2))
 
     command = find_restart(run(world, "etcd-resize repair"))
     world.mishaps.clear()
@@ -408,13 +408,13 @@ def test_given_up_member_does_not_outrank_a_first_member_without_a_revision_bump
     assert get_served_writes(world) == writes
 
 
-def test_last_snapshot_of_an_earlier_attempt_does_not_fulfil_the_promise_of_an_older_command() -> None:
+def test_snapshot_of_an_earlier_attempt_does_not_fulfil_the_promise_of_a_last_snapshot() -> None:
     world = situations.break_hosts(situations.create_healthy_stack(), 3, has_crashed=True)
     gateway = world.stack().connect_to_endpoints(world.state.endpoints)
     take_snapshot(world.stack(), gateway, choose_snapshot_source(gateway.view()), last=True)
     assert world.write()
 
-    # The command of release 0.16 stops the instances that have fallen silent during its question.
+    # The instances stop after the user has confirmed the restore.
     set_power(world, 1, 2, is_powered=False)
     reply = recovery_stacks.request_recovery(
         world, snapshot=world.bucket.snapshots[0], requires_final_snapshot=True

@@ -178,7 +178,7 @@ def test_one_login_at_voter_authenticates_all_calls_to_all_members(
     gateway.promote(learner)
     gateway.move_leader(first, second)
     gateway.defragment(second)
-    gateway.publish("key", "value")
+    gateway.measure_write_latency(first, "key", "value")
     assert list(gateway.stream_snapshot(first)) == [SNAPSHOT]
     gateway.remove(learner)
     (token,) = cluster.members[0].tokens

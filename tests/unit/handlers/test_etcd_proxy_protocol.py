@@ -1,4 +1,4 @@
-"""Test that the proxy function and its client still exchange the JSON of earlier releases.
+"""Test that the proxy function and its client still exchange the JSON of release 0.19.
 
 ``etcd_proxy_protocol.jsonl`` has one recorded invocation for each entry of ``CALLS``. Never change a line of it,
 because deployed functions and installed commands send and expect this JSON. A record inside a request or a response
@@ -158,7 +158,6 @@ CALLS: dict[str, Callable[[Environment], object]] = {
     "disarm another alarm": lambda env: env.gateway.disarm(CORRUPT_ALARM),
     "disarm_nospace_of_member": lambda env: env.gateway.disarm_nospace_of_member(5),
     "delete_key": lambda env: env.gateway.delete_key("key"),
-    "publish": lambda env: env.gateway.publish("key", "text"),
     "measure_live_data": lambda env: env.gateway.measure_live_data(),
     "compact": lambda env: env.gateway.compact(),
     "defragment": lambda env: env.gateway.defragment(env.follower),
@@ -230,12 +229,12 @@ def test_unknown_or_malformed_request_is_refused_without_quoting_values(
     event: dict[str, Any], reason: str
 ) -> None:
     env = Environment()
-    env.cluster.published["hidden"] = "text"
+    env.cluster.written["hidden"] = "text"
     access = {"endpoints": env.urls, "credentials": None, "user": None}
     response = env.proxy.handle_request({**event, "access": access, "left": {}})
     assert reason in response["refused"]
     assert "hidden" not in json.dumps(response)
-    assert env.cluster.published == {"hidden": "text"}
+    assert env.cluster.written == {"hidden": "text"}
 
 
 def test_response_of_the_wrong_type_does_not_count_as_no() -> None:

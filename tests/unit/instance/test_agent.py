@@ -63,11 +63,6 @@ def test_agent_reports_etcd_exit_count_since_join(instance: FakeInstance) -> Non
     assert fetch_status().exit_count == 3
 
 
-def test_an_instance_of_release_0_4_whose_etcd_was_restarted_has_joined() -> None:
-    status = parse_status("ready 3.6.17\njoined -7\netcd: \n")
-    assert (status.joined, status.exit_count) == (True, 0)
-
-
 def test_agent_with_stopped_etcd_reports_revision() -> None:
     output = parse_status(
         "ready 3.6.17\njoined 0\nresting 4711\netcd: cannot restore its data: no space left\n"

@@ -99,7 +99,6 @@ def list_functions_commands(certificate: str) -> list[str]:
 
 
 def test_unsigned_commands_are_refused_although_they_have_all_public_data(member: Member) -> None:
-    """These are the commands that release 0.6 sends."""
     files, functions = member.read_files(), issue_functions_certificate(member.authority)
     for command in (*member.list_privileged_commands(), *list_functions_commands(functions.certificate)):
         with pytest.raises(Retryable, match="refused: the command is not signed"):
@@ -265,7 +264,6 @@ def test_crl_is_stored_as_der(member: Member) -> None:
 
 
 def test_large_crl_arrives_whole(member: Member) -> None:
-    """The agent of release 0.6 cut a command off at 64 KiB, which is about 1,250 entries."""
     member.send(
         member.certificate + member.build_crl(**{f"{2**158 + serial:x}": 7.0 for serial in range(2000)})
     )

@@ -339,7 +339,7 @@ class FakeGateway:
             raise Refused(self.cluster.forbidden, remedy="")
 
     def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
-        keys = sorted(key.encode() for key in (*self.cluster.written, *self.cluster.published))
+        keys = sorted(key.encode() for key in self.cluster.written)
         bounds = [(b64decode(start), b64decode(end)) for start, end in ranges]
         found = (next((key for key in keys if start <= key < end), b"") for start, end in bounds)
         return [b64encode(key).decode() for key in found]
@@ -467,14 +467,7 @@ class FakeGateway:
         self.cluster.alarms = tuple(alarm for alarm in self.cluster.alarms if alarm != disarmed)
 
     def delete_key(self, key: str) -> None:
-        self.cluster.published.pop(key, None)
         self.cluster.written.pop(key, None)
-
-    def publish(self, key: str, text: str) -> None:
-        if not self.cluster.has_quorum:
-            raise Retryable("no answer in time")
-        self.cluster.check_free_space()
-        self.cluster.published[key] = text
 
     def measure_write_latency(self, member: Member, key: str, value: str) -> float:
         if not self.cluster.is_serving(member):

@@ -103,7 +103,7 @@ class FakeRoute53:
     zones: dict[str, FakeHostedZone] = field(default_factory=dict)
     """The zones that exist, by ID."""
     allows_listing: bool = True
-    """Whether the function may list the VPC's zones. The permissions boundary of release 0.10 denies that."""
+    """Whether the function may list the VPC's zones. A permissions boundary can deny that."""
 
     def create_zone(self, zone_id: str, name: str, *, is_associated: bool = True) -> FakeHostedZone:
         """Create an empty zone, and return it."""

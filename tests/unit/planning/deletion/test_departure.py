@@ -83,12 +83,3 @@ def test_last_voter_does_not_leave_its_learners_behind() -> None:
 def test_corruption_keeps_voters_from_leaving_but_no_learner() -> None:
     assert summarize(plan("serving serving serving", "3", has_corrupt_alarm=True)) == ("corrupt", False)
     assert summarize(plan("serving serving", "3", learners="serving", has_corrupt_alarm=True)) == ("", True)
-
-
-@pytest.mark.parametrize(("own", "kind"), [("2", "outdated"), ("4", "")])
-def test_earlier_release_refuses_a_safe_departure_only_if_an_unhealthy_member_stays(
-    own: str, kind: str
-) -> None:
-    conditions = "serving serving serving unseen"
-    assert summarize(plan(conditions, own)) == ("", True)
-    assert summarize(plan(conditions, own, leaves_beside_unhealthy=False)) == (kind, True)

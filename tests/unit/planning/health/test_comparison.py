@@ -11,7 +11,7 @@ from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.errors import Refused
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.health.split_brain import choose_reference_probe, list_outsiders, mask_other_clusters
-from etcd_resize.model.instance_status import READY, InstanceStatus, UploadResult
+from etcd_resize.model.instance_status import FAILED, READY, InstanceStatus, UploadResult
 from etcd_resize.model.membership import (
     SPLIT_PROBLEM,
     ClusterView,
@@ -104,7 +104,9 @@ def test_members_that_the_stack_is_removing_were_not_forced_out() -> None:
     assert list_kinds(compare(build_view(FIRST), recovered)) == {"etcd-2": "dropped", "etcd-3": "dropped"}
 
 
-@pytest.mark.parametrize("agent", [{"upload": None}, {"stopped": True, "revision": 45}, {"joined": False}])
+@pytest.mark.parametrize(
+    "agent", [{"state": FAILED, "upload": None}, {"stopped": True, "revision": 45}, {"joined": False}]
+)
 def test_data_that_cannot_or_need_not_be_saved_blocks_nothing(agent: dict[str, Any]) -> None:
     assert list_kinds(compare(build_view(FIRST), agent=agent)) == {}
 
