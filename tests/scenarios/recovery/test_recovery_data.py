@@ -279,7 +279,10 @@ def test_refused_restore_changes_nothing(message: str) -> None:
         message in request_recovery(world, snapshot=SNAPSHOT_URI, check=True).get("Refused", "")
     ) == is_known
     assert message in request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"]
-    assert get_state(world) == replace(before, lock=before.lock if is_known else get_state(world).lock)
+
+    after = get_state(world)
+    assert set(after.members) == set(before.members)  # They are listed in the order of their last change.
+    assert after == replace(before, members=after.members, lock=before.lock if is_known else after.lock)
     assert (world.etcd.cluster_id, world.etcd.down) == (cluster_id, set())
     world.etcd.root, world.etcd.forbidden = None, ""
     world.etcd.members = [member for member in world.etcd.members if member != FOREIGN_MEMBER]

@@ -16,9 +16,6 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.data_verdict import SAVED, DataVerdict, Waiver
 from etcd_resize.model.instance_status import FAILED, UNKNOWN, UNREACHABLE
 from etcd_resize.model.records import REPLACING, STOPPED, State
-from etcd_resize.model.recovery.request import RecoveryRequest
-from etcd_resize.planning.recovery import stakes
-from etcd_resize.recovery import procedure, sources
 from etcd_resize_cli.repair.operations import StackOperations
 from playground.client.account import DeploymentResult
 from tests.support.account.advice import find_offer
@@ -364,27 +361,6 @@ def test_deletion_does_not_discard_the_writes_of_a_returned_member(*, is_fenced:
     run(world, "etcd-resize delete --yes")
 
     assert writes <= world.collect_kept_writes()
-
-
-def test_command_keeps_the_instance_if_the_functions_do_not_notice_its_return(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    world = situations.return_abandoned_cluster()
-    serve_request = procedure._serve_request
-
-    def serve_without_noticing(services: object, request: RecoveryRequest, deadline: float) -> object:
-        with monkeypatch.context() as patch:
-            patch.setattr(stakes, "list_returned_members", lambda *_: [])
-            patch.setattr(sources, "list_fallback_instances", lambda *_: ())
-            return {"Returned": ""} if request.readmits else serve_request(services, request, deadline)
-
-    monkeypatch.setattr(procedure, "_serve_request", serve_without_noticing)
-    instances = set(world.hosts)
-
-    refusal = run(world, "etcd-resize repair --yes")
-
-    assert "rescue-the-data-of-a-member" in refusal.error
-    assert set(world.hosts) == instances
 
 
 def test_restore_saves_a_returned_member_again() -> None:

@@ -65,13 +65,13 @@ def test_agent_reports_etcd_exit_count_since_join(instance: FakeInstance) -> Non
 
 def test_agent_with_stopped_etcd_reports_revision() -> None:
     output = parse_status(
-        "ready 3.6.17\njoined 0\nresting 4711\netcd: cannot restore its data: no space left\n"
+        "ready 3.6.17\njoined 0\nresting 4711\netcd: cannot restore its data: no space left\nend\n"
     )
     assert (output.state, output.stopped, output.revision) == (READY, True, 4711)
     assert output.last_message.startswith("cannot restore")
-    output = parse_status("ready 3.6.17\nresting 0\netcd: \n")
+    output = parse_status("ready 3.6.17\nresting 0\netcd: \nend\n")
     assert (output.stopped, output.revision) == (True, 0)
-    assert not parse_status("ready 3.6.17\netcd: resting 5\n").stopped
+    assert not parse_status("ready 3.6.17\netcd: resting 5\nend\n").stopped
 
 
 def test_agent_responds_after_power_loss_emptied_file(instance: FakeInstance) -> None:

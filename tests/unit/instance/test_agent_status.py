@@ -25,6 +25,7 @@ CURRENT_RESPONSE = "ready 3.6.17\nprotocol 2\njoined 0\netcd: \ndisk-free-bytes 
         "SSH-2.0-OpenSSH_9.2\r\n",
         "\n",
         "ready 3.6.17\n",
+        "ready 3.6.17\njoined 0\netcd: \n",
         "ready 3.6.17\ntalk.sh: 48: arithmetic expression: expecting primary\n",
         CURRENT_RESPONSE.removesuffix("end\n"),
     ],
@@ -39,20 +40,20 @@ def test_missing_response_is_not_known() -> None:
     assert (parse_status("").state, parse_status("").is_known) == (UNREACHABLE, False)
 
 
-def test_evidence_is_unknown_for_an_agent_of_an_earlier_release() -> None:
-    status = parse_status("ready 3.6.17\njoined 0\ndrains\nsent: \netcd: disk-free-bytes 5\n")
-    assert (status.state, status.joined, status.supports_log_upload) == (READY, True, False)
+def test_evidence_that_the_agent_omits_is_unknown() -> None:
+    status = parse_status("ready 3.6.17\njoined 0\ndrains\nsent: \netcd: disk-free-bytes 5\nend\n")
+    assert (status.state, status.joined) == (READY, True)
     assert (status.fatal_error, status.disk_free_bytes, status.disk_read_only) == (None, None, None)
 
 
 def test_empty_and_zero_values_differ_from_missing_ones() -> None:
     status = parse_status(CURRENT_RESPONSE)
-    assert (status.state, status.supports_log_upload) == (READY, True)
+    assert status.state == READY
     assert (status.fatal_error, status.disk_free_bytes, status.memory_kills) == ("", 0, None)
 
 
 def test_control_characters_are_removed() -> None:
-    assert parse_status("ready 3.6.17\netcd: \x1b[2Jfull\a\n").last_message == "[2Jfull"
+    assert parse_status("ready 3.6.17\netcd: \x1b[2Jfull\a\nend\n").last_message == "[2Jfull"
 
 
 # Test the agent's sample of the CPU, with counters of the kernel that a fake ``sleep`` advances.

@@ -89,7 +89,6 @@ class FakeCluster:
     patroni_prefixes: tuple[str, ...] | None = ()
     """The prefixes of the Patroni clusters in its keys, or None if a search for them times out."""
     presented_credentials: list[Credentials | None] = field(default_factory=list)
-    published: dict[str, str] = field(default_factory=dict)
     written: dict[str, str] = field(default_factory=dict)
     certificate_expiries: dict[int, float] = field(default_factory=dict)
     """The expiry time of each member's certificate, by member ID."""
