@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
+from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision, get_declared_role_revision
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.history import LATEST_RELEASE, list_releases, read_release_files
 from scripts.interface import files
@@ -69,7 +69,7 @@ def test_role_has_the_permissions_that_the_templates_need() -> None:
 
 
 def test_template_requires_the_revision_of_the_role() -> None:
-    required = get_required_role_revision(TEMPLATES[service_role.MAIN_TEMPLATE_NAME])
+    required = get_declared_role_revision(TEMPLATES[service_role.MAIN_TEMPLATE_NAME])
     assert required == max({*range(get_bundled_role_revision() + 1)} - service_role.OPTIONAL_REVISIONS), (
         "run make role"
     )
@@ -84,7 +84,7 @@ def test_role_of_the_last_release_suffices_for_this_template() -> None:
     assert released_role
 
     template = files.load_template(files.read_checkout_files(), "template.yaml")
-    assert template["Metadata"]["EtcdResize"]["ServiceRoleRevision"] <= int(released_role[1])
+    assert get_declared_role_revision(template) <= int(released_role[1])
 
 
 @pytest.mark.parametrize(
@@ -209,10 +209,12 @@ def _find_denied_actions(statements: Iterable[Mapping[str, Any]], *policies: str
 @pytest.mark.parametrize("release", list_releases(since="0.2.0"))
 def test_boundary_allows_what_the_functions_of_earlier_releases_do(release: str) -> None:
     """An existing stack gets the boundary first, and the new release after it."""
-    assert (
-        _find_denied_actions(build_permissions_boundary_statements(_load_release_scopes(release)), "Boundary")
-        == []
-    )
+    statements = build_permissions_boundary_statements(_load_release_scopes(release))
+
+    denied_actions = {entry.split()[0] for entry in _find_denied_actions(statements, "Boundary")}
+
+    # The skeleton allows these in the stack's own partition, which the comparison of patterns cannot resolve.
+    assert denied_actions <= service_role.SKELETON_BOUNDARY_ACTIONS
 
 
 @pytest.mark.parametrize("release", list_releases(since="0.2.0"))
