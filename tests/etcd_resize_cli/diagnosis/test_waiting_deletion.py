@@ -23,6 +23,7 @@ def begin_deletion(
     stack.parameters |= {**NETWORK_PARAMETERS, "InstanceType": "t4g.small", "RouteTableIds": "rtb-private"}
     stack.template = {
         "Resources": {
+            "Settings": {"Type": "Custom::EtcdSettings"},
             "Cluster": {"Type": "Custom::EtcdCluster"},
             "Provider": {"Type": "AWS::Lambda::Function"},
         }
