@@ -108,7 +108,7 @@ def attempt_refused_update(world: World) -> str:
 
 
 def test_old_stack_is_refused_and_keeps_its_keys_on_the_way_over_the_bridge(
-    release: BuiltRelease, new_world: NewWorld, home: Path, tmp_path: Path, request: pytest.FixtureRequest
+    release: BuiltRelease, new_world: NewWorld, home: Path, tmp_path: Path
 ) -> None:
     playground, name = release.playground, f"old{release.version[1]}"
     world = new_world(playground, name)
@@ -136,7 +136,6 @@ def test_old_stack_is_refused_and_keeps_its_keys_on_the_way_over_the_bridge(
     run_in_clone(install_command, home)
     bridge_command = f"{BRIDGE_COMMAND_PATTERN.findall(refusal)[0]} --stack {name}"
     set_home = f"HOME={shlex.quote(str(home))}"
-    request.addfinalizer(lambda: delete_stack_and_role(world, shell))
     shell.run_verbatim([set_home, f"{bridge_command} deploy"], answers=f"{name}\n")
     assert (world.fingerprint_machines(), read_keys_and_values(world)) == (machines, keys)
 
@@ -154,9 +153,3 @@ def test_old_stack_is_refused_and_keeps_its_keys_on_the_way_over_the_bridge(
 
     shell.run_commands([f"etcd-resize restore {snapshot} --yes"])
     assert read_test_keys(world) == {b"key before the snapshot"}
-
-
-def delete_stack_and_role(world: World, shell: DocShell) -> None:
-    """Delete the stack, and then the service role that ``deploy`` has created, which other tests do not expect."""
-    world.tear_down()
-    shell.run_commands(["etcd-resize role --delete"])
