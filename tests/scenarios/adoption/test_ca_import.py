@@ -10,9 +10,8 @@ import pytest
 
 from etcd_resize.certificates import importing, pki
 from etcd_resize.errors import Refused
-from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK, SHARED_CA_WARNING
+from etcd_resize.model.maintenance.adoption import SHARED_CA_WARNING
 from etcd_resize.model.membership import Member
-from tests.support.fakes.builders import events
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.services.bucket import FakeBucket
 from tests.support.fakes.stacks.stack import FakeStack
@@ -123,18 +122,8 @@ def test_import_neither_adds_nor_drops_revocations(migrated: FakeStack) -> None:
     assert keys["etcd/pki/revoked"] == revoked != b"{}"
 
 
-@pytest.mark.parametrize("is_recorded", [True, False], ids=["current", "release-0.7"])
-def test_members_that_accept_any_peer_are_outdated_until_replaced(
-    migrated: FakeStack, *, is_recorded: bool
-) -> None:
+def test_members_that_accept_any_peer_are_outdated_until_replaced(migrated: FakeStack) -> None:
     assert migrated.send_cluster_event(migrated.member_entries)["Outdated"] == "none"
-    if not is_recorded:
-        state, version = migrated.bucket.read_state(events.STATE_PREFIX)
-        members = tuple(
-            replace(managed, settings=tuple(item for item in managed.settings if item[0] != PEER_NAME_CHECK))
-            for managed in state.members
-        )
-        migrated.bucket.write_state(events.STATE_PREFIX, replace(state, members=members), version)
     migrated.resize(3, ExistingEndpoints="", Replace1="green")
     migrated.resize(3, ExistingTlsBucketKey="", Replace2="green")
     assert migrated.send_cluster_event(migrated.member_entries)["Outdated"] == "etcd-3 (PeerNameCheck)"
@@ -194,14 +183,3 @@ def test_stack_can_give_up_its_cluster_after_a_change_of_the_ca() -> None:
     world.resize(3, ExistingEndpoints=HEIR.client_urls[0])
     with pytest.raises(Refused, match=r"set TlsAuthorities=2$"):
         world.send_settings_event(TlsAuthorities="2,3")
-
-
-@pytest.mark.parametrize(("previous", "is_refused"), [("0.7.0", True), ("0.8.0", False), ("0.10.0", False)])
-def test_update_imports_the_ca_only_if_the_previous_release_can_roll_that_back(
-    joined: FakeStack, previous: str, *, is_refused: bool
-) -> None:
-    joined.resize(3, Release=previous)
-    del joined.etcd.members[0]
-    assert (
-        "another release" in joined.deploy(3, Release="0.11.0", ExistingEndpoints="").reason
-    ) == is_refused

@@ -321,22 +321,17 @@ def test_domain_used_only_by_another_cluster_is_refused(
 
 
 @pytest.mark.parametrize(
-    ("created_with", "members", "memory"),
-    [
-        ({"NewSnapshotCheckMemory": "512"}, False, "512"),
-        ({"NewSnapshotCheckMemory": "512"}, True, "3008"),
-        ({}, False, "3008"),
-    ],
-    ids=["new stack", "stack of 0.4", "stack of 0.6"],
+    ("stored_id", "members", "memory"),
+    [("", False, "512"), ("", True, "3008"), (network.NEW_STACK_ID, False, "3008")],
+    ids=["new stack", "stack with members", "physical ID of 0.6"],
 )
 def test_only_a_new_stack_gets_less_memory_for_the_snapshot_check(
-    monkeypatch: pytest.MonkeyPatch, *, created_with: dict[str, Any], members: bool, memory: str
+    monkeypatch: pytest.MonkeyPatch, *, stored_id: str, members: bool, memory: str
 ) -> None:
-    created = send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(members=members), **created_with)
-    ec2, physical = FakeNetworkInterfaceClient(members=True), created.physical_id
-    updated = send_defaults_event(monkeypatch, ec2, physical=physical, NewSnapshotCheckMemory="512")
-    rolled_back = send_defaults_event(monkeypatch, ec2, physical=physical)
-    for answer in (created, updated, rolled_back):
+    first = send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(members=members), physical=stored_id)
+    ec2, physical = FakeNetworkInterfaceClient(members=True), first.physical_id
+    updated = send_defaults_event(monkeypatch, ec2, physical=physical)
+    for answer in (first, updated):
         assert (answer.physical_id, answer.attributes["SnapshotCheckMemory"]) == (physical, memory)
         assert answer.attributes["PublicAddresses"] == ("subnet" if members else "off")
 

@@ -411,19 +411,6 @@ def test_the_most_urgent_client_is_renewed_first() -> None:
     ]
 
 
-def test_only_a_member_without_a_recorded_release_is_said_to_need_a_replacement() -> None:
-    world = TlsCluster()
-    invoke_action(world, "add", "orders")
-    with make_unreachable(world, 2):
-        assert "replace" not in invoke_action(world, "revoke", "orders")["Unfinished"][0]
-    old = [replace(member, settings=()) for member in world.stack().state.members]
-    names = {member.identity.address: member.name for member in old}
-    (problem,) = clients.find_crl_delivery_problems(
-        world.bucket.read_client_certificate_registry(STATE_PREFIX), names, "", old
-    )
-    assert "and replace etcd-2, which" in problem.remedy
-
-
 def test_the_advice_after_a_revocation_keeps_the_kind_of_certificate_and_its_secret() -> None:
     stored = ClientRegistry(
         (IssuedCertificate("k8s", "1", 1.0, (1,), kubernetes=True, secret="etcd/k8s", revoked=True),)

@@ -56,7 +56,7 @@ def send_defaults_event(
     monkeypatch.setattr(network, "Stacks", lambda: stacks or FakeNestedStacksClient())
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"Provider": "arn", "PublicAddresses": wanted, "Markers": markers.split()}
-    properties |= {"Internet": internet, "SubnetIds": ["subnet-1"]}
+    properties |= {"Internet": internet, "SubnetIds": ["subnet-1"], "NewSnapshotCheckMemory": "512"}
     properties |= {"HostedZoneId": "", "Domain": "etcd.internal", "ExistingEndpoints": "", **domain}
     event = {"RequestType": "Update" if physical else "Create", "StackId": "stack"}
     return network.handle_release_defaults_resource(

@@ -129,7 +129,7 @@ def _get_deployed_release(request: Request, stored: StoredSettings | None) -> tu
 def _try_to_read_settings(services: Services, request: Request) -> StoredSettings | None:
     """Return the stack's stored settings, or None if they are missing or unreadable, which later steps report."""
     with suppress(Refused):
-        stored = services.state_store.read_settings(request.prefix)
+        stored = services.state_store.read_settings(request.previous_physical_id)
         if stored and stored.stack_id == request.stack_id:
             return stored
     return None
