@@ -288,6 +288,7 @@ def test_checks_right_after_updates_cause_no_miss_and_no_warning(
 def test_former_address_of_a_dead_member_is_no_finding_while_its_replacement_propagates() -> None:
     world = MonitoredNamedStack()
     world.kill(2)
+    world.settings["Replacements"] = "blue blue green blue blue blue blue blue"
     world.resize(3, Replace2="green")
     assert world.resolve_name(MEMBER_NAMES[1]) == ["10.0.0.3"]
     run_status(world).assert_verdict(FINE)

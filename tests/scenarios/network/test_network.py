@@ -23,6 +23,8 @@ from tests.support.fakes.network_defaults import (
 )
 from tests.support.fakes.stacks.stack import FakeStack
 
+NEW_PHYSICAL_ID = f"{network.NEW_STACK_ID}{network.CHECK_MEMORY_SEPARATOR}512"
+
 
 @pytest.mark.parametrize(("members", "default"), [(False, "off"), (True, "subnet")])
 def test_only_a_new_stack_gets_no_public_addresses(
@@ -47,7 +49,7 @@ def test_new_stack_gets_no_public_addresses_although_a_deleted_namesake_has_left
     response = send_defaults_event(
         monkeypatch, FakeNetworkInterfaceClient(members=True), stacks=FakeNestedStacksClient(is_new=True)
     )
-    assert (response.physical_id, response.attributes["PublicAddresses"]) == (network.NEW_STACK_ID, "off")
+    assert (response.physical_id, response.attributes["PublicAddresses"]) == (NEW_PHYSICAL_ID, "off")
 
 
 def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user_chooses(
@@ -62,7 +64,7 @@ def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user
             send_defaults_event(
                 monkeypatch, FakeNetworkInterfaceClient(), chosen, internet="packages:"
             ).physical_id
-            == network.NEW_STACK_ID
+            == NEW_PHYSICAL_ID
         )
     monkeypatch.setattr(FakeNetworkInterfaceClient, "has_public_ip_on_launch", lambda *_: False)
     assert (
