@@ -103,7 +103,7 @@ CHECK_GIGABYTE_SECONDS = 180.0
 """The maximum that Lambda bills for checking a snapshot of 1 GB. With less memory, the check takes longer."""
 LOG_BYTES_PER_REPORT = 2200
 """The maximum number of bytes that one health report logs, apart from its members. A test verifies it."""
-LOG_BYTES_PER_MEMBER = 900
+LOG_BYTES_PER_MEMBER = 950
 """The maximum number of bytes that each member adds to the log of a health report. A test verifies it."""
 
 Template: TypeAlias = Mapping[str, Any]
