@@ -12,7 +12,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.health.history import MemberHistory
-from etcd_resize.model.instance_status import UNKNOWN, UNREACHABLE
+from etcd_resize.model.instance_status import NOT_ADDED_ERROR, UNKNOWN, UNREACHABLE
 from etcd_resize.model.membership import Health
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
@@ -133,6 +133,22 @@ def test_quorum_is_unknown_if_no_member_answers(world: MonitoredStack) -> None:
     assert printed.startswith("It is unknown whether etcd works")
     assert "If that succeeds, check that the security group" in printed
     assert ("cannot write" in printed, command) == (False, REPAIR)
+
+
+def test_member_that_was_never_added_does_not_hold_up_a_repair(world: MonitoredStack) -> None:
+    world.stop_etcd(1, etcd_uptime_seconds=400)
+    world.stop_etcd(2, state=UNREACHABLE)
+    world.stop_etcd(3, joined=False, fatal_error=f"error validating peerURLs: {NOT_ADDED_ERROR}")
+    members = world.build_health_report().observed.state.members
+    instances = [
+        MemberInstance(managed.name, managed.identity.address, managed.instance, state)
+        for managed, state in zip(members, ("running", "terminated", "running"), strict=True)
+    ]
+
+    printed, command = run_status(world, *instances)
+
+    assert "remove the reported cause first" not in printed
+    assert command == REPAIR
 
 
 def test_full_disks_on_all_members_need_room_and_no_rebuild(world: MonitoredStack) -> None:
