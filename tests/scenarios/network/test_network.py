@@ -69,7 +69,7 @@ def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user
     monkeypatch.setattr(FakeNetworkInterfaceClient, "has_public_ip_on_launch", lambda *_: False)
     assert (
         send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(), internet="packages:").physical_id
-        == network.NEW_STACK_ID
+        == NEW_PHYSICAL_ID
     ), "as in release 0.4"
     monkeypatch.undo()
     existing = send_defaults_event(
