@@ -59,6 +59,7 @@ def test_member_whose_agent_finds_no_etcd_gets_time_to_start(world: FakeStack, *
 
 
 def test_member_that_is_only_silent_does_not_hold_the_instances_back(world: FakeStack) -> None:
+    world.machines[get_entry_instance(world.member_entries[1])].is_frozen = True
     assert "is not healthy" in world.deploy(5).reason
     assert "start 4" in world.event_summaries
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -43,7 +44,8 @@ def test_only_the_traffic_of_clients_is_counted(
         measure(lambda: read_cluster_status_and_test_voters(client, time, view.cluster_id, HEALTH_KEY, "1"))
         == ClientTraffic()
     )
-    assert measure(lambda: client.publish("key", "value")) == ClientTraffic(requests=1)
+    write_key = partial(client.measure_write_latency, view.voters[0], "key", "value")
+    assert measure(write_key) == ClientTraffic(requests=1)
     (activity,) = client.fetch_activity(cluster.endpoints)
     assert (activity.revision, activity.compact_revision is None) == (3, False)
 
