@@ -32,8 +32,8 @@ def test_single_member_without_its_data_does_not_start_a_new_cluster(
     world = new_world(playground, "emptied")
     world.resize(1)
     with world.connect() as gateway:
-        gateway.observe_cluster()
-        gateway.publish("hello", "world")
+        view = gateway.observe_cluster()
+        gateway.measure_write_latency(view.voters[0], "hello", "world")
     snapshot = playground.invoke_function("emptied", "Watch/ClusterMaintenance", {"action": "snapshot"})[
         "Snapshot"
     ]

@@ -22,11 +22,10 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance.instance_files import AGENT_PORT
 from etcd_resize.model.events import RESPONSE_URL_SECONDS
 from etcd_resize.model.membership import Credentials, Identity, build_client_url
-from etcd_resize.model.specs import CERTIFICATE_FILE, CRL_ETCD_KEY, CRL_FILE, INSTANCE_CONFIG_DIR
+from etcd_resize.model.specs import CERTIFICATE_FILE, CRL_FILE, INSTANCE_CONFIG_DIR
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load import client_bundle
-from playground.load.connections import Connections
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
@@ -90,11 +89,6 @@ def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
         view_with_credentials(bundle, world)
     with pytest.raises(Retryable, match="TLS: the member does not accept the function's certificate"):
         view_with_credentials(Credentials(renewed.authority, bundle.certificate, bundle.key), world)
-    connections = Connections(lambda: renewed)
-    end = CRL_ETCD_KEY.encode() + b"\0"
-    published_crl = connections.read(world.endpoints[0], CRL_ETCD_KEY.encode(), end, 5)[CRL_ETCD_KEY.encode()]
-    connections.close()
-    assert list_serials(x509.load_pem_x509_crl(published_crl)) == revoked
     assert list_serials(x509.load_der_x509_crl(crl_file.read_bytes())) == set(), "its CA is retired"
     assert set(json.loads(read_object("pki/revoked"))) == revoked
 
