@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from layers.build import SAM_BUILD_FOLDERS, link_other_build_folder
 from playground.host.waiting import wait_until
 from tests.support.checkout.git_origin import NO_GIT_CONFIG_ENVIRONMENT, OriginRepository
 
@@ -18,11 +17,10 @@ UNRELATED_FOLDERS = ("bench", "docs", "etcd_resize_cli", "playground", "tests")
 """The folders that neither the build nor the script reads. Copying and committing them would only take time."""
 
 
-def simulate_sam_build(checkout: Path, folder: str) -> None:
+def simulate_sam_build(checkout: Path) -> None:
     """Simulate `sam build`, and wait until new files get a later modification time than its output."""
-    built, clock = checkout / ".aws-sam" / folder / "template.yaml", checkout / "clock"
+    built, clock = checkout / ".aws-sam/build/template.yaml", checkout / "clock"
     shutil.copytree(checkout / "functions", built.with_name("Provider"))
-    link_other_build_folder(built.parent)
     built.touch()
     wait_until(lambda: clock.touch() or clock.stat().st_mtime_ns > built.stat().st_mtime_ns, "a later time")
 
@@ -48,15 +46,13 @@ def run_in_checkout(checkout: Path, *command: str) -> str:
     ],
 )
 def test_only_changed_build_inputs_discard_the_build(tmp_path: Path, change: str, stale: bool) -> None:  # noqa: FBT001
-    origin = OriginRepository(tmp_path / "origin", UNRELATED_FOLDERS)
-    for folder in SAM_BUILD_FOLDERS:
-        checkout = tmp_path / folder
-        origin.clone(checkout)
-        simulate_sam_build(checkout, folder)
-        message = run_in_checkout(checkout, "sh", "-ec", f"{change}; scripts/stale_build.sh")
-        deployable = [(checkout / ".aws-sam" / name / "template.yaml").exists() for name in SAM_BUILD_FOLDERS]
-        assert deployable == [not stale, not stale]
-        assert message.count("Run make build") == 1 if stale else not message
+    checkout = OriginRepository(tmp_path / "checkout", UNRELATED_FOLDERS).folder
+    simulate_sam_build(checkout)
+
+    message = run_in_checkout(checkout, "sh", "-ec", f"{change}; scripts/stale_build.sh")
+
+    assert (checkout / ".aws-sam/build/template.yaml").exists() != stale
+    assert message.count("Run make build") == 1 if stale else not message
 
 
 def test_build_of_an_example_is_left_alone(tmp_path: Path) -> None:

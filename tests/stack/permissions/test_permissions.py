@@ -40,7 +40,6 @@ UNUSED_PERMISSIONS = {
         "-Member*",
     ): "only in the first update from release 0.4 or an earlier one",
     ("cloudformation:ListStackResources", ""): ONLY_FOR_OLD_STACKS,
-    ("cloudformation:ListStackResources", "-Member*"): ONLY_FOR_OLD_STACKS,
     (
         "ec2:ModifyNetworkInterfaceAttribute",
         "",
