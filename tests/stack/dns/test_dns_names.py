@@ -23,7 +23,7 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
 from tests.support.stacks.permissions import Role
@@ -123,10 +123,9 @@ def build_expected_records(world: World) -> Mapping[str, list[str]]:
 def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    (lookup_commands,), (discovery_srv_command,) = (
-        read_command_blocks("docs/contributing/test-environments.md")["Network and DNS"],
-        read_commands_inline("docs/guides/clients.md", "etcdctl --discovery-srv"),
-    )
+    (lookup_commands,) = read_command_blocks("docs/contributing/test-environments.md")["Network and DNS"]
+    ((_, list_members_command),) = read_command_blocks("docs/guides/clients.md")["etcdctl"]
+    discovery_srv_command = list_members_command.removesuffix(" etcd.internal member list")
     world = new_world(playground, "named")
     world.resize(3)
     outputs = playground.get_outputs("named")

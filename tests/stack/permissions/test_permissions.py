@@ -12,7 +12,6 @@ from tests.support.stacks.permissions import FUNCTIONS_BY_ROLE, Call, Grant, Rol
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack]
 
-ONLY_FOR_OLD_STACKS = "only in a stack that release 0.4 or an earlier one has created"
 ONLY_FOR_RECOVERY = "only for etcd-resize restore and repair"
 ONLY_AFTER_DNS_FAILURE = "only to retry a publication of the DNS records"
 USED_BY_LAMBDA = (
@@ -39,7 +38,7 @@ UNUSED_PERMISSIONS = {
         "cloudformation:DescribeStacks",
         "-Member*",
     ): "only in the first update from release 0.4 or an earlier one",
-    ("cloudformation:ListStackResources", ""): ONLY_FOR_OLD_STACKS,
+    ("cloudformation:ListStackResources", ""): "only when an update adds a resource to an existing stack",
     (
         "ec2:ModifyNetworkInterfaceAttribute",
         "",

@@ -46,7 +46,7 @@ class StoredStack:
         return {"Body": io.BytesIO(json.dumps(self.objects[request["Key"]]).encode()), "ETag": "1"}
 
 
-@pytest.fixture(params=["0.2", "0.6"])
+@pytest.fixture(params=["0.2", "0.6", "0.16"])
 def stack(request: pytest.FixtureRequest) -> StoredStack:
     return StoredStack(f"{request.param}-after-bridge")
 
