@@ -119,13 +119,17 @@ def build_expected_records(world: World) -> Mapping[str, list[str]]:
     }
 
 
+def read_discovery_command() -> str:
+    """Return the start of the manual's command that finds the members by their SRV records, up to the domain."""
+    ((_, list_members_command),) = read_command_blocks("docs/guides/clients.md")["etcdctl"]
+    return list_members_command.removesuffix(" etcd.internal member list")
+
+
 @pytest.mark.long
 def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     (lookup_commands,) = read_command_blocks("docs/contributing/test-environments.md")["Network and DNS"]
-    ((_, list_members_command),) = read_command_blocks("docs/guides/clients.md")["etcdctl"]
-    discovery_srv_command = list_members_command.removesuffix(" etcd.internal member list")
     world = new_world(playground, "named")
     world.resize(3)
     outputs = playground.get_outputs("named")
@@ -141,7 +145,7 @@ def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     desk.run_commands([outputs["ClientBundleCommand"]])
     bundle = "--cacert=etcd-client/ca.pem --cert=etcd-client/client.pem --key=etcd-client/client-key.pem"
     by_srv, by_names = (
-        f"{discovery_srv_command}={DOMAIN} {bundle}",
+        f"{read_discovery_command()}={DOMAIN} {bundle}",
         f"etcdctl --endpoints={endpoints} {bundle}",
     )
     desk.run_commands([f"{by_srv} put kept yes"])

@@ -37,7 +37,7 @@ UNUSED_PERMISSIONS = {
     (
         "cloudformation:DescribeStacks",
         "-Member*",
-    ): "only in the first update from release 0.4 or an earlier one",
+    ): "only if the stored settings lack the replacement markers",
     ("cloudformation:ListStackResources", ""): "only when an update adds a resource to an existing stack",
     (
         "ec2:ModifyNetworkInterfaceAttribute",
