@@ -12,7 +12,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.health.history import MemberHistory
-from etcd_resize.model.instance_status import NOT_ADDED_ERROR, UNKNOWN, UNREACHABLE
+from etcd_resize.model.instance_status import NOT_ADDED_ERROR, REMOVED_ERROR, UNKNOWN, UNREACHABLE
 from etcd_resize.model.membership import Health
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
@@ -135,10 +135,13 @@ def test_quorum_is_unknown_if_no_member_answers(world: MonitoredStack) -> None:
     assert ("cannot write" in printed, command) == (False, REPAIR)
 
 
-def test_member_that_was_never_added_does_not_hold_up_a_repair(world: MonitoredStack) -> None:
+@pytest.mark.parametrize(("error", "has_joined"), [(NOT_ADDED_ERROR, False), (REMOVED_ERROR, True)])
+def test_member_that_the_cluster_does_not_list_does_not_hold_up_a_repair(
+    world: MonitoredStack, error: str, *, has_joined: bool
+) -> None:
     world.stop_etcd(1, etcd_uptime_seconds=400)
     world.stop_etcd(2, state=UNREACHABLE)
-    world.stop_etcd(3, joined=False, fatal_error=f"error validating peerURLs: {NOT_ADDED_ERROR}")
+    world.stop_etcd(3, joined=has_joined, fatal_error=error)
     members = world.build_health_report().observed.state.members
     instances = [
         MemberInstance(managed.name, managed.identity.address, managed.instance, state)
