@@ -181,7 +181,7 @@ def test_no_write_fails_while_clients_get_users_and_authentication_is_enabled(
     cluster: ManagedCluster, addresses: list[str], tmp_path: Path
 ) -> None:
     """The clients start with the certificate of release 0.4, whose common name etcd's JSON gateway refuses."""
-    (check_certificate_commands,) = read_command_blocks("docs/earlier-releases.md")[
+    (check_certificate_commands,) = read_command_blocks("docs/guides/etcd-auth.md")[
         "Shared certificate with a common name"
     ]
 

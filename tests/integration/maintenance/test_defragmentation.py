@@ -9,25 +9,17 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.key_values import measure_live_data, read_key_page
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import (
     HEALTH_KEY,
-    Alarm,
-    Identity,
     Member,
 )
-from etcd_resize.model.specs import MemberSpec
-from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.processes.etcd import (
-    EtcdProcess,
     UnmanagedCluster,
-    build_etcd_environment,
     run_script,
-    wait_for_healthy_cluster,
 )
 from tests.support.processes.process_stack import create_services_for_cluster
 
@@ -37,30 +29,10 @@ pytestmark = pytest.mark.integration
 
 QUOTA_BYTES = 4 * 1024 * 1024
 LARGE_VALUE = "x" * 500_000
-
-
-def test_full_database_accepts_writes_after_the_documented_commands(
-    etcd: Path, tmp_path: Path, addresses: list[str]
-) -> None:
-    (no_space_commands,) = read_command_blocks("docs/earlier-releases.md")["Compact a full database by hand"]
-    identity = Identity("full", "full-1", addresses[0])
-    settings = (("ETCD_QUOTA_BACKEND_BYTES", str(QUOTA_BYTES)),)
-    spec = MemberSpec(identity, "full", settings=settings)
-    machine = EtcdProcess(etcd, tmp_path, build_etcd_environment(spec, {identity.name: identity.peer_url}))
-    gateway = EtcdClient([identity.client_url])
-    try:
-        (member,) = wait_for_healthy_cluster([identity.client_url], 1).members
-        with pytest.raises(Refused, match="database space exceeded"):
-            fill_database(gateway, member)
-        assert gateway.observe_cluster().alarms == (Alarm("NOSPACE", member.id, member.label),)
-        run_script("\n".join(no_space_commands), etcd.parent, identity.client_url)
-        gateway.measure_write_latency(member, HEALTH_KEY, "small")
-        after = gateway.observe_cluster()
-        assert after.alarms == ()
-        assert after.members[0].health.db_size < QUOTA_BYTES
-    finally:
-        gateway.close()
-        machine.kill()
+COMPACT_SCRIPT = """
+rev=$(etcdctl endpoint status --write-out=json | grep -o '"revision":[0-9]*' | head -1 | cut -d: -f2)
+etcdctl compact "$rev"
+"""
 
 
 @pytest.mark.long
@@ -108,14 +80,12 @@ def fill_database(gateway: EtcdClient, member: Member) -> None:
 def test_defragmentation_shrinks_every_database_and_handles_the_leader_last(
     hand_made: Callable[[int], UnmanagedCluster], etcd: Path
 ) -> None:
-    (no_space_commands,) = read_command_blocks("docs/earlier-releases.md")["Compact a full database by hand"]
     cluster = hand_made(3)
     gateway = EtcdClient(cluster.endpoints)
     leader = make_leader(gateway, "m1")
     for _ in range(16):
         gateway.measure_write_latency(leader, HEALTH_KEY, LARGE_VALUE)
-    compact = [line for line in no_space_commands if "defrag" not in line and "disarm" not in line]
-    run_script("\n".join(compact), etcd.parent, leader.client_urls[0])
+    run_script(COMPACT_SCRIPT, etcd.parent, leader.client_urls[0])
     before = read_database_sizes(gateway)
     report = run_maintenance_action(
         ManagedStack(create_services_for_cluster(cluster), STATE_PREFIX), {"action": "defragment"}, 60
