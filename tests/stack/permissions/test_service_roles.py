@@ -69,7 +69,7 @@ def list_function_roles(world: World) -> list[str]:
     return [
         name
         for logical_id, name in world.playground.get_physical_ids(world.stack).items()
-        if logical_id.endswith("Role")
+        if logical_id.endswith("Role") and logical_id != "HealthRole"  # That resource is not a role.
     ]
 
 

@@ -16,6 +16,8 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
+from playground.machines import rootfs
+from playground.machines.machines import Machine
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
@@ -27,25 +29,68 @@ pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 # Log in to an instance as the manual describes, and repair a lost quorum by hand.
 
+FORCE_NEW_CLUSTER_COMMANDS = (
+    "alone=/run/systemd/system/etcd.service.d/zz-alone.conf",
+    "mkdir -p ${alone%/*}",
+    r'printf "[Service]\nExecStart=\nExecStart=$(command -v etcd) --force-new-cluster\n" > $alone',
+    "systemctl daemon-reload",
+    "systemctl restart etcd",
+    "etcdctl endpoint health",
+    "rm $alone",
+    "systemctl daemon-reload",
+    "systemctl restart etcd",
+)
+
+
+@pytest.fixture
+def somewhere(request: pytest.FixtureRequest) -> Playground:
+    """Return a playground whose machines boot, because the repair uses ``systemctl``.
+
+    If no machine can boot on this computer, return a playground whose machines are processes.
+    """
+    fixture_name = "playground" if rootfs.describe_missing_requirement() else "playground_containers"
+    playground: Playground = request.getfixturevalue(fixture_name)
+    return playground
+
 
 def fetch_cluster_state(world: World) -> str:
     """Return the cluster's state from the health report."""
     return str(world.playground.invoke_function(world.stack, "Watch/ClusterHealth")["state"])
 
 
+def force_new_cluster(world: World, machine: Machine) -> None:
+    """Make this machine the only member. Without systemd, act on the etcd process."""
+    copy_data_commands, _ = read_command_blocks("docs/incidents/manual-repair.md")[
+        "Rescue the data of a member"
+    ]
+    if machine.kind == "process":
+        force_new_cluster_without_systemd(world, machine)
+    else:
+        run_on_machine(machine, *copy_data_commands)
+        run_on_machine(machine, *FORCE_NEW_CLUSTER_COMMANDS)
+
+
+def disable_member(world: World, machine: Machine) -> None:
+    """Stop the member permanently. Without systemd, turn off the machine."""
+    if machine.kind == "process":
+        world.playground.kill(machine)
+    else:
+        run_on_machine(machine, "systemctl disable --now etcd")
+
+
 def test_manual_repair_restores_the_quorum_and_keeps_the_data(
-    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+    somewhere: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     write_login_commands, set_user_data_commands = read_command_blocks("docs/incidents/manual-repair.md")[
         "Log in to an instance"
     ]
-    world = new_world(playground, "lost")
+    playground, world = somewhere, new_world(somewhere, "lost")
     world.resize(3)
     first, survivor, last = world.machines
     url = build_client_url(survivor.address, tls=True)
     connections = Connections(world.client_bundle)
     connections.put(url, b"kept", b"value", 5)
-    playground.kill(last)
+    disable_member(world, last)
     playground.kill(first)
     assert fetch_cluster_state(world) == "unavailable"
     desk = DocShell(world, tmp_path).use_policy("on-call")
@@ -56,11 +101,13 @@ def test_manual_repair_restores_the_quorum_and_keeps_the_data(
     wait_until(lambda: fetch_cluster_state(world) == "degraded", "two of three are a quorum")
     world.kill(1)
 
-    force_new_cluster_without_systemd(world, survivor)
+    force_new_cluster(world, survivor)
     wait_until(
         lambda: [member.health.serving for member in world.read_cluster_view([url]).members] == [True],
         "it serves alone",
     )
+    if last.kind != "process":  # Its agent still runs, and is new enough to save the data.
+        assert "is saved in s3://" in desk.run_commands(["etcd-resize repair --yes || true"])
     desk.deploy(["etcd-resize replace lost-1 lost-3"])
 
     world.wait_for_healthy_voters(3)

@@ -267,7 +267,7 @@ def test_whole_life_with_keys_under_a_service_role(
     roles = [
         physical
         for logical, physical in playground.get_physical_ids(name).items()
-        if logical.endswith("Role")
+        if logical.endswith("Role") and logical != "HealthRole"  # That resource is not a role.
     ]
     turn_on_bucket_keys(playground, get_bucket(world))
     operator.run_and_keep_environment([CONNECT, "etcdctl put kept 1", FILL_TWO_PARTS])

@@ -86,7 +86,7 @@ class Role:
     def from_stack(cls, playground: Playground, stack: str, name: str = "Provider") -> Self:
         """Load a role of the stack. ``name`` is a key of ``FUNCTIONS_BY_ROLE``."""
         physical = playground.get_physical_ids(stack)
-        role = physical.get(f"{name}Role") or physical[f"Watch/{name}Role"]
+        role = physical.get(f"Watch/{name}Role") or physical[f"{name}Role"]
         iam = playground.client("iam")
         documents = [
             iam.get_role_policy(RoleName=role, PolicyName=policy)["PolicyDocument"]
