@@ -158,7 +158,7 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--restore-with-key",
         action="store_true",
-        help="in each round of the restores, also restore a stack that has SnapshotKeyArn",
+        help="in each round of the restores, also restore a stack that has the default KMS key",
     )
     parser.add_argument(
         "--commands",

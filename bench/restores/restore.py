@@ -80,23 +80,22 @@ def measure_restores(
 ) -> Iterator[list[dict[str, Any]]]:
     """Restore a snapshot with each method in turn, and yield the measurements of each round.
 
-    ``rounds`` has the number of rounds for each case. A new stack is created for each case. With ``with_key``, a
-    second stack with the same amount of data and with a KMS key takes its turn, too. So does a stack of each of the
-    earlier ``releases``, with that release's command.
+    ``rounds`` has the number of rounds for each case. A new stack with ``SnapshotKeyArn=off`` is created for each
+    case. With ``with_key``, a second stack with the same amount of data and the default KMS key takes its turn, too. So
+    does a stack of each of the earlier ``releases``, with that release's command.
     """
     further_stack_count = len(releases) + (1 if with_key else 0)
     _check_enough_memory(max((case.megabytes for case in rounds), default=0), further_stack_count)
     for case, round_count in rounds.items():
         echo(f"creating a cluster of size {case.members} with {case.megabytes} MB")
         stack_name = f"restore-{case.members}x{case.megabytes}"
-        target = _create_target(World(playground, stack_name), case)
+        target = _create_target(World(playground, stack_name), case, SnapshotKeyArn="off")
         targets = {STACK_METHOD: target}
         if with_key:
-            echo("creating the same cluster with a KMS key")
-            key_arn = playground.client("kms").create_key()["KeyMetadata"]["Arn"]
+            echo("creating the same cluster with the default KMS key")
             # A World owns all machines whose names begin with its own, so a suffix would not separate the stacks.
             world = World(playground, f"key-{stack_name}")
-            targets[KMS_KEY_METHOD] = _create_target(world, case, SnapshotKeyArn=key_arn)
+            targets[KMS_KEY_METHOD] = _create_target(world, case)
         echo("creating the cluster of the script")
         with closing(
             RestoreScript(target.world, target.uri, case.members, folder / "restore-script")

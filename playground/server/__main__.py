@@ -97,6 +97,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     function_logs.prevent_log_group_recreation()
     objects.allow_cross_account_copy()
     workers.patch_lambda_error_types()
+    objects.add_checksums_to_copied_parts()
     encryption.install_encryption()
     secrets_manager.patch_create_secret_and_put_secret_value()
     alarms.install_alarm_evaluation(control_dir)

@@ -6,6 +6,7 @@ the final snapshot, which an instance has uploaded.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import zlib
 from base64 import b64encode
@@ -19,8 +20,11 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.errors import Refused
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 
+MIN_PART_BYTES = 5 * 1024 * 1024
+"""S3 refuses a smaller part, unless it is the last one."""
 PART_BYTES = 16 * 1024 * 1024
 STREAM_PART_BYTES = 8 * 1024 * 1024
 MAX_PENDING_PARTS = 4
@@ -155,6 +159,34 @@ def copy_object(s3: Any, source: SourceObject, destination: Mapping[str, str], *
         s3.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)
 
 
+def copy_object_if_trailer_matches(
+    s3: Any, source: SourceObject, trailer: bytes, destination: Mapping[str, str], **attributes: object
+) -> None:
+    """Let S3 copy an object that ends with ``trailer``, which must be the SHA-256 of the bytes before it.
+
+    These bytes become the first part of the copy, and S3 reports the SHA-256 of that part with any encryption
+    (https://docs.aws.amazon.com/AmazonS3/latest/API/API_CopyPartResult.html). They must be between ``MIN_PART_BYTES``
+    and 5 GB long. Raises Refused, and stores nothing, unless S3 confirms the trailer. The errors of boto3 are not
+    translated.
+    """
+    expected_checksum = b64encode(trailer).decode()
+    content_range = source.build_range_parameters(0, source.size - len(trailer))
+
+    with _open_multipart_upload(s3, destination, ChecksumAlgorithm="SHA256", **attributes) as upload:
+        result = s3.upload_part_copy(PartNumber=1, **content_range, **upload)["CopyPartResult"]
+        checksum = result.get("ChecksumSHA256", "no checksum")
+        if checksum != expected_checksum:
+            raise Refused(
+                f"{source.uri} ends with the SHA-256 {expected_checksum}, but S3 reports {checksum}", ""
+            )
+        content_part = {"PartNumber": 1, "ChecksumSHA256": checksum, "ETag": result["ETag"]}
+
+        trailer_part = {"PartNumber": 2, "ChecksumSHA256": _compute_sha256(trailer)}
+        trailer_part["ETag"] = s3.upload_part(Body=trailer, **trailer_part, **upload)["ETag"]
+
+        s3.complete_multipart_upload(MultipartUpload={"Parts": [content_part, trailer_part]}, **upload)
+
+
 def probe_upload(s3: Any, destination: Mapping[str, str], **attributes: object) -> str:
     """Upload one part and abort the upload, and return the ARN of the KMS key that S3 has used, or an empty string.
 
@@ -205,6 +237,11 @@ def _write_parts_in_parallel(
 def _compute_crc32(content: bytes) -> str:
     """Compute the CRC-32 in the encoding that S3 expects."""
     return b64encode(zlib.crc32(content).to_bytes(4, "big")).decode()
+
+
+def _compute_sha256(content: bytes) -> str:
+    """Compute the SHA-256 in the encoding that S3 expects."""
+    return b64encode(hashlib.sha256(content).digest()).decode()
 
 
 def _copy_part(

@@ -18,7 +18,7 @@ import pytest
 
 from etcd_resize.aws.bucket import Bucket, SnapshotUploadStore
 from etcd_resize.aws.ec2 import Instances
-from etcd_resize.aws.multipart import PART_BYTES, SourceObject, copy_object
+from etcd_resize.aws.multipart import MIN_PART_BYTES, PART_BYTES, SourceObject, copy_object
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.aws.vpc import S3Endpoints
 from etcd_resize.errors import Overtaken, Refused, Retryable
@@ -205,6 +205,44 @@ def test_final_snapshot_is_copied_inside_s3_and_stored_only_if_it_is_intact(
     assert stored["Metadata"] == {"version": "3.6.0"}
     assert stored["ETag"].endswith('-2"'), "the number of parts"
     assert "the copy failed" not in caplog.text
+
+
+def test_upload_with_a_kms_key_is_verified_by_s3_and_stored_only_if_it_is_intact(
+    aws: Playground, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    s3, folder = aws.client("s3"), RestoreFolder("encrypted")
+    key_arn = aws.client("kms").create_key()["KeyMetadata"]["Arn"]
+    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": key_arn}}
+    s3.create_bucket(Bucket="encrypted")
+    s3.put_bucket_encryption(Bucket="encrypted", ServerSideEncryptionConfiguration={"Rules": [rule]})
+
+    database = os.urandom(MIN_PART_BYTES)
+    snapshot = database + hashlib.sha256(database).digest()
+    md5 = hashlib.md5(snapshot, usedforsecurity=False).hexdigest()
+
+    def upload_and_store(content: bytes) -> None:
+        s3.put_object(Bucket="encrypted", Key="upload", Body=content)
+        folder.verify_and_store_snapshot("etcd", "last", ["s3://encrypted/upload"], "3.6.0", md5)
+
+    for damaged in (
+        bytes(512) + snapshot[512:],
+        database + bytes(32),
+        snapshot + bytes(512),
+        snapshot[:-512],
+    ):
+        with pytest.raises(Retryable, match="incomplete or damaged"):
+            upload_and_store(damaged)
+    assert s3.list_objects_v2(Bucket="encrypted", Prefix="etcd/")["KeyCount"] == 0
+    assert s3.list_multipart_uploads(Bucket="encrypted").get("Uploads", []) == []
+
+    caplog.clear()
+    upload_and_store(snapshot)
+
+    assert "is downloaded" not in caplog.text
+    stored = s3.get_object(Bucket="encrypted", Key="etcd/snapshots/last.db")
+    assert hashlib.sha256(stored["Body"].read()).digest() == hashlib.sha256(snapshot).digest()
+    assert (stored["Metadata"], stored["SSEKMSKeyId"]) == ({"version": "3.6.0"}, key_arn)
 
 
 @pytest.mark.parametrize("part_bytes", [PART_BYTES, 2 * PART_BYTES])

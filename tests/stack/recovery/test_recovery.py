@@ -87,7 +87,7 @@ def test_restore_can_be_undone_with_the_snapshot_taken_before_it(
 ) -> None:
     (restore_commands,) = read_command_blocks("docs/incidents/restore.md")["Go back to a snapshot"]
     world = new_world(playground, "back")
-    world.resize(3)
+    world.resize(3, SnapshotKeyArn="off")  # With a key, so little data would be downloaded to verify it.
     instances = {machine.instance for machine in world.machines}
     put_key(world, b"kept")
     desk = DocShell(world, tmp_path).use_policy("on-call")

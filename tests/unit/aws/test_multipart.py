@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import io
+from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from botocore.exceptions import ClientError
+from botocore.exceptions import ClientError, ReadTimeoutError
 from botocore.response import StreamingBody
 
 from etcd_resize.aws import multipart
@@ -212,3 +213,60 @@ def test_upload_that_is_overwritten_after_its_etag_was_read_is_verified_again() 
     with pytest.raises(Retryable, match="incomplete or damaged"):
         s3.verify_and_store(SNAPSHOT_MD5)
     assert SNAPSHOT_KEY not in s3.objects
+
+
+# Test the verification of an upload with a KMS key, whose ETag proves nothing.
+
+
+class EncryptedS3(UploadedS3):
+    """A fake boto3 S3 client whose objects have a KMS key. It reports the SHA-256 of a copied part."""
+
+    encryption = "aws:kms"
+
+    def get_object(self, **request: str) -> dict[str, Any]:
+        response = super().get_object(**request)
+        if "Range" in request:
+            first, last = map(int, request["Range"].removeprefix("bytes=").split("-"))
+            response["Body"] = io.BytesIO(self.objects[request["Key"]][first : last + 1])
+        return response
+
+    def upload_part_copy(self, **request: Any) -> dict[str, Any]:
+        result = super().upload_part_copy(**request)["CopyPartResult"]
+        digest = hashlib.sha256(self.parts[request["PartNumber"]]).digest()
+        return {"CopyPartResult": {**result, "ChecksumSHA256": b64encode(digest).decode()}}
+
+    def complete_multipart_upload(self, **request: Any) -> None:
+        numbers = [part["PartNumber"] for part in request["MultipartUpload"]["Parts"]]
+        self.objects[request["Key"]] = b"".join(self.parts[number] for number in numbers)
+
+
+class EncryptedS3WithoutChecksums(EncryptedS3):
+    """A fake boto3 S3 client that reports no checksum for a copied part."""
+
+    def upload_part_copy(self, **request: Any) -> dict[str, Any]:
+        return MultipartS3.upload_part_copy(self, **request)
+
+
+class EncryptedS3WithSlowCopies(EncryptedS3):
+    """A fake boto3 S3 client whose copies time out."""
+
+    def upload_part_copy(self, **_: Any) -> dict[str, Any]:
+        raise ReadTimeoutError(endpoint_url="s3")
+
+
+@pytest.mark.parametrize(
+    ("client_class", "downloads"),
+    [(EncryptedS3, 0), (EncryptedS3WithoutChecksums, 1), (EncryptedS3WithSlowCopies, 1)],
+)
+def test_encrypted_upload_is_downloaded_unless_s3_confirms_its_sha256(
+    monkeypatch: pytest.MonkeyPatch, client_class: type[EncryptedS3], downloads: int
+) -> None:
+    monkeypatch.setattr("etcd_resize.aws.restore_folder.MIN_PART_BYTES", 512)
+    s3 = client_class(SNAPSHOT)
+    assert (s3.verify_and_store(md5=""), s3.downloads) == (SNAPSHOT, downloads)
+
+    for damaged in (b"!" + SNAPSHOT[1:], SNAPSHOT[:-1] + b"!", SNAPSHOT[:-512]):
+        s3 = client_class(damaged)
+        with pytest.raises(Retryable, match="incomplete or damaged"):
+            s3.verify_and_store(SNAPSHOT_MD5)
+        assert SNAPSHOT_KEY not in s3.objects
