@@ -75,6 +75,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
     changes = writer.select_changes(environment, settings)
     is_incomplete = _save_missing_settings(file, environment_name, environment, settings, changes)
+    _warn_of_earlier_uploads(choice.stack, changes)
+
     saved = read_environments(file)[environment_name]
     parameters = StackParameters(_read_chosen_parameters(saved, ""))
 
@@ -140,6 +142,16 @@ def _warn_of_unknown_parameters(options: GlobalOptions, stack: Stack | None) -> 
                 print(warning, file=sys.stderr)
 
 
+def _warn_of_earlier_uploads(stack: Stack | None, changes: writer.Settings) -> None:
+    """Print a warning if an existing stack gets its own folder only now, because its present files may be shared."""
+    if stack and "s3_prefix" in changes:
+        print(
+            f"Warning: until sam has deployed {stack.name} with these settings, sam delete can delete files that"
+            " other stacks need. Use etcd-resize delete instead",
+            file=sys.stderr,
+        )
+
+
 def _read_chosen_parameters(environment: Environment | None, vpc: str) -> dict[str, str]:
     """Return the parameters of the environment, with the VPC of the command line. Refuse two different VPCs."""
     chosen: dict[str, str] = {}
@@ -192,12 +204,6 @@ def _save_missing_settings(
         print(f"Nothing was saved, because --save keeps the values that the environment {name} has.")
     else:
         print(f"The environment {name} of {file} lacks no setting.")
-
-    if environment and "s3_prefix" in changes:
-        warnings.append(
-            "Warning: sam delete is safe for other stacks only if sam has made this stack's last deployment with"
-            " these settings. Otherwise, use etcd-resize delete"
-        )
 
     environments = read_environments(file)
     for warning in (*warnings, *writer.describe_shared_uploads(environments[name], environments.values())):

@@ -62,6 +62,7 @@ def upload_and_deploy(
         with report_if_interrupted(NOT_STARTED_NOTE):
             return uploads.upload_release(
                 changer.account,
+                changer.name,
                 release_files.get_or_build_release_folder(),
                 changer.echo,
                 requested.get(roles.PREFIX_PARAMETER, ""),

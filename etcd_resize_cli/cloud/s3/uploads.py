@@ -2,12 +2,15 @@
 
 Each object key contains a hash of the content, so an unchanged file is not uploaded again. A service role with a
 prefix has its own bucket, so that the operators of other stacks cannot replace the code that its stacks run.
+
+Each stack has its own folder in the bucket, because ``sam delete`` deletes the files that a stack's template names.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import posixpath
 from collections.abc import Callable
 from pathlib import Path
 
@@ -19,23 +22,31 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
 
 NESTED_TEMPLATE_NAMES = ("member.yaml", "watch.yaml")
+STACKS_FOLDER = "_stacks"
+"""The parent of the stacks' folders. No stack can have this name, so it differs from each saved ``s3_prefix``."""
 NOT_FOUND_CODES = {"404", "NoSuchBucket", "NoSuchKey", "NotFound"}
 
 
 def upload_release(
-    account: Account, release: Path, echo: Callable[[str], None], role_prefix: str = ""
+    account: Account, stack_name: str, release: Path, echo: Callable[[str], None], role_prefix: str = ""
 ) -> str:
-    """Upload the packages and templates of the release, and return the URL of the main template."""
+    """Upload the packages and templates of the release for one stack, and return the URL of the main template."""
     bucket = ensure_upload_bucket(account, echo, role_prefix)
+    folder = f"{STACKS_FOLDER}/{stack_name}/"
+
     for package in sorted(release.glob("*.zip")):  # The file name already contains the hash.
-        _put_object_if_missing(account, bucket, package.name, package.read_bytes(), echo)
+        _put_object_if_missing(account, bucket, folder + package.name, package.read_bytes(), echo)
+
     urls: dict[str, str] = {}
     # The main template is last, because it needs the others' URLs.
     for name in (*NESTED_TEMPLATE_NAMES, MAIN_TEMPLATE_NAME):
-        text = (release / name).read_text(encoding="utf-8").replace("s3://RELEASE/", f"s3://{bucket}/")
+        text = (
+            (release / name).read_text(encoding="utf-8").replace("s3://RELEASE/", f"s3://{bucket}/{folder}")
+        )
         for nested, url in urls.items():
             text = text.replace(f"https://RELEASE/{nested}", url)
-        urls[name] = _upload_template_under_hashed_key(account, bucket, name, text, echo)
+        urls[name] = _upload_template_under_hashed_key(account, bucket, name, text, echo, folder)
+
     return urls[MAIN_TEMPLATE_NAME]
 
 
@@ -52,10 +63,10 @@ def upload_template(
 
 
 def _upload_template_under_hashed_key(
-    account: Account, bucket: str, name: str, text: str, echo: Callable[[str], None]
+    account: Account, bucket: str, name: str, text: str, echo: Callable[[str], None], folder: str = ""
 ) -> str:
     """Upload a template under a key that contains its hash, and return its URL."""
-    key = f"{hashlib.sha256(text.encode()).hexdigest()[:16]}-{name}"
+    key = f"{folder}{hashlib.sha256(text.encode()).hexdigest()[:16]}-{name}"
     _put_object_if_missing(account, bucket, key, text.encode(), echo)
     # The host depends on the AWS partition.
     return f"{account.client('s3').meta.endpoint_url}/{bucket}/{key}"
@@ -124,5 +135,5 @@ def _put_object_if_missing(
     except ClientError as error:
         if get_error_code(error) not in NOT_FOUND_CODES:
             raise
-        echo(f"uploading {key}")
+        echo(f"uploading {posixpath.basename(key)}")
         s3.put_object(**location, Body=content)

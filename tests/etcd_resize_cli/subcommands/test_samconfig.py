@@ -299,9 +299,14 @@ def test_save_gives_an_old_environment_its_own_folder_and_warns_about_shared_one
     file.write_text(SHIPPED + format_environment("prod", **prod) + format_environment("test", **test))
     status, _, notes = run("--save", "--config-env", "prod", role=PREFIX_ROLE)
     assert (status, parse_settings(file.read_text(), "prod")["s3_prefix"]) == (0, "orders-prod")
-    first, *others = notes.splitlines()
-    assert "sam delete is safe for other stacks only if" in first
-    assert [warning in line for line in others] == ([True] if warning else [])
+    assert [warning in line for line in notes.splitlines()] == ([True] if warning else [])
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_save_warns_about_sam_delete_only_if_the_stack_was_deployed_before(run: Run, *, exists: bool) -> None:
+    stack = replace(STACK, parameters={**STACK.parameters, "RolePrefix": "etcd"})
+    status, _, notes = run("--save", stack=stack if exists else None, role=replace(ROLE, prefix="etcd"))
+    assert (status, "sam delete can delete files" in notes) == (0, exists)
 
 
 @pytest.mark.parametrize(

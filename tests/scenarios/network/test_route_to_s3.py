@@ -48,7 +48,8 @@ def test_refusal_names_the_deletion_and_the_whole_value(
 ) -> None:
     aws.describe.return_value.parameters.update(parameters)
     with pytest.raises(
-        Refused, match=f"sam delete --stack-name orders --region eu-west-1.* RouteTableIds={tables} "
+        Refused,
+        match=f"sam delete --stack-name orders --region eu-west-1 --s3-bucket=.* RouteTableIds={tables} ",
     ):
         network.handle_vpc_guard_resource(EVENT)
 

@@ -25,8 +25,24 @@ def test_template_url_uses_the_s3_host_of_the_partition(tmp_path: Path, region: 
     for name in (*NESTED_TEMPLATE_NAMES, "template.yaml"):
         (tmp_path / name).write_text("", encoding="utf-8")
     account = FakeAccount(region)
-    url = upload_release(account.connect(), tmp_path, lambda _: None)
+    url = upload_release(account.connect(), "etcd", tmp_path, lambda _: None)
     assert url.startswith(f"https://{host}/etcd-resize-{ACCOUNT_ID}-{region}/")
+
+
+def test_two_stacks_share_no_file_and_use_no_folder_of_sam(tmp_path: Path) -> None:
+    """``sam delete`` deletes the files that a stack's template names, and the folder that has a stack's name."""
+    (tmp_path / "code.zip").touch()
+    for name in (*NESTED_TEMPLATE_NAMES, "template.yaml"):
+        (tmp_path / name).write_text("s3://RELEASE/code.zip", encoding="utf-8")
+
+    keys: list[str] = []
+    for stack in ("etcd", "etcd-dev"):
+        account = FakeAccount("eu-west-1")
+        upload_release(account.connect(), stack, tmp_path, lambda _: None, "etcd")
+        keys += [request["Key"] for request in account.list_requests("put_object")]
+
+    assert len(set(keys)) == 8
+    assert not [key for key in keys if key.startswith(("etcd/", "etcd-dev/"))]
 
 
 @pytest.mark.parametrize(("region", "partition"), [("us-east-1", "aws"), ("cn-north-1", "aws-cn")])
