@@ -87,9 +87,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--account", choices=PROFILES, default="established", help="the kind of the playground's account"
     )
     parser.add_argument(
-        "--default-role",
+        "--whole-account",
         action="store_true",
-        help="use the default service role, and not one for the trial's stacks",
+        help="use the service role for the whole account, and not one for the trial's stacks",
     )
     options = parser.parse_args(arguments)
 
@@ -145,7 +145,7 @@ def _run_trial_and_write_report(
 
     With ``is_real_aws``, ask for confirmation first.
     """
-    folder, role_prefix = options.result, "" if options.default_role else CLUSTER_STACK_NAME
+    folder, role_prefix = options.result, "" if options.whole_account else CLUSTER_STACK_NAME
     trial = Trial(folder, vpc_cidr, print_progress, is_aws=is_real_aws, role_prefix=role_prefix)
     # The trial also runs code of the Lambda functions, whose clients do not read AWS_REGION.
     os.environ["AWS_DEFAULT_REGION"] = trial.account.region

@@ -38,7 +38,7 @@ class TrialContext:
     """The state of a trial in one account. The names of all its stacks begin with ``CLUSTER_STACK_NAME``.
 
     ``echo`` receives the progress lines. ``vpc_cidr`` is the address range of the VPC that the trial creates if the
-    account has no default VPC. ``role_prefix`` is the prefix of the service role, or empty for the default role. The
+    account has no default VPC. ``role_prefix`` is the prefix of the service role, or empty for the whole account. The
     constructor raises PlaygroundError if the account's quotas are too low, or if a resource already has one of the
     trial's names.
     """

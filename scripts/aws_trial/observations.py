@@ -8,7 +8,8 @@ from enum import StrEnum
 
 from etcd_resize_cli.deployment.checks.quota import Usage
 
-CLUSTER_STACK_NAME = "etcd-trial"
+CLUSTER_STACK_NAME = "resize-trial"
+"""The name of the trial's cluster, and the prefix of its role, which must not overlap the default prefix ``etcd``."""
 INSTANCE_RESOURCE_TYPE, STACK_RESOURCE_TYPE = "AWS::EC2::Instance", "AWS::CloudFormation::Stack"
 
 

@@ -49,12 +49,12 @@ NOT_FOUND_CODE_PATTERN = re.compile("404|NoSuch|NotFound")
 class TrialResources:
     """The resources that one trial creates. The constructor raises PlaygroundError if one of their names is taken.
 
-    ``role_prefix`` is the prefix of the trial's service role, or empty for the default role.
+    ``role_prefix`` is the prefix of the trial's service role, or empty for the role for the whole account.
     """
 
     def __init__(self, account: TrialAccount, echo: Callable[[str], None], role_prefix: str = "") -> None:
         self._account, self._echo, self._role_prefix = account, echo, role_prefix
-        self.role_options = ("--prefix", role_prefix) if role_prefix else ()
+        self.role_options = ("--prefix", role_prefix) if role_prefix else ("--whole-account",)
         """The options that select the trial's role in ``etcd-resize role``."""
         self._upload_bucket = format_upload_bucket_name(account.account_id, account.region, role_prefix)
         # The service role may read buckets whose names have this prefix.

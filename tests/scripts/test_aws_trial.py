@@ -136,7 +136,7 @@ def test_trial_cleans_up_after_ctrl_c_during_a_deployment(
     def initialize_with_interruption(account: TrialAccount, _echo: object) -> None:
         def press_ctrl_c_once_the_cluster_exists(line: str) -> None:
             print(line)  # noqa: T201 - pytest shows the output after a failure
-            if account.get_stack_status("etcd-trial") in {"CREATE_IN_PROGRESS", "DELETE_IN_PROGRESS"}:
+            if account.get_stack_status("resize-trial") in {"CREATE_IN_PROGRESS", "DELETE_IN_PROGRESS"}:
                 signal.raise_signal(signal.SIGINT)
 
         initialize(account, press_ctrl_c_once_the_cluster_exists)
@@ -162,7 +162,7 @@ def test_trial_cleans_up_after_a_failed_deployment(
 @pytest.mark.stack
 def test_cleanup_keeps_what_others_use_and_continues_after_an_error(account: TrialAccount) -> None:
     cloudformation, resources = account.client("cloudformation"), TrialResources(account, print)
-    role_arn = account.run_command("role")[1].split()[-1]
+    role_arn = account.run_command("role", "--whole-account")[1].split()[-1]
     account.create_bucket(UPLOAD_BUCKET, account.region)
     cloudformation.create_stack(StackName="other", TemplateBody=CLUSTER_TEMPLATE, RoleARN=role_arn)
     before = list_resources(account)
@@ -173,18 +173,18 @@ def test_cleanup_keeps_what_others_use_and_continues_after_an_error(account: Tri
     before, resources = list_resources(account), TrialResources(account, print)
     account.create_bucket(resources.bucket, account.region)
     cloudformation.create_change_set(
-        StackName="etcd-trial",
+        StackName="resize-trial",
         ChangeSetName="interrupted",
         ChangeSetType="CREATE",
         TemplateBody=CLUSTER_TEMPLATE,
     )
     cloudformation.create_stack(
-        StackName="etcd-trial-probes", TemplateBody=CLUSTER_TEMPLATE, EnableTerminationProtection=True
+        StackName="resize-trial-probes", TemplateBody=CLUSTER_TEMPLATE, EnableTerminationProtection=True
     )
-    with pytest.raises(PlaygroundError, match="needs the names of these resources: the stack etcd-trial,"):
+    with pytest.raises(PlaygroundError, match="needs the names of these resources: the stack resize-trial,"):
         TrialResources(account, print)
-    assert resources.delete_all() == ["the stack etcd-trial-probes"]
-    assert list_resources(account) == sorted([*before, "etcd-trial-probes"])
+    assert resources.delete_all() == ["the stack resize-trial-probes"]
+    assert list_resources(account) == sorted([*before, "resize-trial-probes"])
 
 
 @pytest.mark.long
@@ -360,7 +360,7 @@ def choose_layout(monkeypatch: pytest.MonkeyPatch, vcpus: int, *, is_allowed: bo
     monkeypatch.setattr(quota, "check_free_plan", lambda *_: "")
     monkeypatch.setattr(quota, "read_vcpu_quota_usage", lambda *_: quota.Usage("eu-west-1", vcpus, 0, 0, 2))
     monkeypatch.setattr(quota, "find_single_vcpu_instance_type", lambda *_: smaller)
-    return capacity.choose_layout(mock.Mock(), "etcd-trial")
+    return capacity.choose_layout(mock.Mock(), "resize-trial")
 
 
 @pytest.mark.parametrize(
@@ -429,8 +429,8 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
             TrialObservations(one_vcpu_types={"t2.small": (2, 2048)}),
         ),
         (
-            TrialObservations(stack_name_tags=["etcd-trial-Member1-AB12CD"]),
-            TrialObservations(stack_name_tags=["etcd-trial"]),
+            TrialObservations(stack_name_tags=["resize-trial-Member1-AB12CD"]),
+            TrialObservations(stack_name_tags=["resize-trial"]),
         ),
         (
             TrialObservations(template_metadata={"ServiceRoleRevision": 20}),
