@@ -5,7 +5,7 @@ from __future__ import annotations
 EXAMPLES = {
     "status": {
         "Check the cluster of the stack etcd": "etcd-resize status",
-        "Follow an update of another stack to its end": "etcd-resize status --stack orders --wait",
+        "Follow an update of another stack to its end": "etcd-resize status --stack etcd-dev --wait",
     },
     "list": {"Check every cluster of the account": "etcd-resize list --all-regions"},
     "why": {"Find out why a deployment has rolled back": "etcd-resize why"},
@@ -30,11 +30,11 @@ EXAMPLES = {
         "Check whether the old members can leave": "etcd-resize adopt --dry-run",
         "Remove them": "etcd-resize adopt",
     },
-    "delete": {"Delete the stack trial, after a last snapshot": "etcd-resize delete --stack trial"},
+    "delete": {"Delete the stack etcd-test, after a last snapshot": "etcd-resize delete --stack etcd-test"},
     "connect": {"Set up etcdctl in this shell": 'eval "$(etcd-resize connect)"'},
     "etcdctl": {
         "Read a key": "etcd-resize etcdctl get hello",
-        "Show the members of another stack": "etcd-resize etcdctl --stack orders member list",
+        "Show the members of another stack": "etcd-resize etcdctl --stack etcd-dev member list",
     },
     "client add": {
         "Write a certificate and its key into a folder": "etcd-resize client add orders --folder orders-tls",
@@ -69,8 +69,8 @@ EXAMPLES = {
             "etcd-resize restore --prefix /config/orders/ --before 20m"
         ),
         "Replace all data with that of a snapshot": "etcd-resize restore s3://my-bucket/etcd/snapshots/monday.db",
-        "Create the stack trial from a snapshot, and leave the cluster alone": (
-            "etcd-resize restore s3://my-bucket/etcd/snapshots/monday.db ClusterSize=1 --stack trial"
+        "Create the stack etcd-test from a snapshot, and leave the cluster alone": (
+            "etcd-resize restore s3://my-bucket/etcd/snapshots/monday.db ClusterSize=1 --stack etcd-test"
         ),
     },
     "defragment": {"Discard the old revisions, and free their space": "etcd-resize defragment --compact"},

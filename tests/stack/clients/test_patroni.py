@@ -197,7 +197,7 @@ def test_primary_is_not_demoted_if_the_domain_changes_in_the_documented_order(st
     ]
 
     def move_and_resume(primary: Primary) -> None:
-        section = primary.settings.etcd.replace("etcd.internal", "other.internal")
+        section = primary.settings.etcd.replace("etcd.internal", "etcd-other.internal")
         primary.write_configuration(replace(primary.settings, etcd=section))
         primary.restart()
         primary.wait_for_listing("Leader")
