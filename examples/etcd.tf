@@ -2,7 +2,7 @@
 resource "aws_cloudformation_stack" "etcd" {
   name         = "etcd"
   template_url = "https://s3.eu-central-1.amazonaws.com/my-bucket/template.yaml"
-  iam_role_arn = "arn:aws:iam::123456789012:role/etcd-resize"
+  iam_role_arn = "arn:aws:iam::123456789012:role/etcd-resize-etcd"
   capabilities = ["CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND"]
   parameters = {
     ManagedBy           = "terraform"
@@ -11,7 +11,8 @@ resource "aws_cloudformation_stack" "etcd" {
     SubnetIds           = "subnet-0aaaaaaaaaaaaaaaa,subnet-0bbbbbbbbbbbbbbbb,subnet-0cccccccccccccccc"
     RouteTableIds       = "rtb-0123456789abcdef0"
     ClientCidr          = "10.0.0.0/16"
-    PermissionsBoundary = "arn:aws:iam::123456789012:policy/boundary"
+    RolePrefix          = "etcd"
+    PermissionsBoundary = "arn:aws:iam::123456789012:policy/etcd-resize-functions-etcd"
   }
   timeouts { # AWS can need half an hour to delete functions that are in a VPC, also when it rolls back
     create = "90m"

@@ -32,14 +32,16 @@ _subnet_numbers = count(110)
 
 @cache
 def _install_command_and_create_role(playground: Playground) -> Path:
-    """Install the command and create the default service role, once per playground. Return the command's folder."""
+    """Install the command and create the whole-account role, once per playground. Return the command's folder."""
     folder = install_cli(playground)
-    playground.run_command(str(folder / "etcd-resize"), "role", timeout=COMMAND_TIMEOUT_SECONDS)
+    playground.run_command(
+        str(folder / "etcd-resize"), "role", "--whole-account", timeout=COMMAND_TIMEOUT_SECONDS
+    )
     return folder
 
 
 class Lifecycle:
-    """A driver for the phases of one stack, which has the default service role and a VPC of its own."""
+    """A driver for the phases of one stack, which has the whole-account role and a VPC of its own."""
 
     def __init__(self, world: FaultWorld) -> None:
         self._world, self._playground = world, world.playground

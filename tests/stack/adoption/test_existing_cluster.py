@@ -86,7 +86,8 @@ def test_stack_adds_and_removes_a_fourth_member_without_changing_the_others(
     before = capture_cluster_state(three)
     pids = [member.process.pid for member in three.members]
     world = new_world(playground, "core")
-    DocShell(world, tmp_path).deploy(join_commands, {EXAMPLE_ENDPOINTS: ",".join(three.endpoints)})
+    replacements = {"etcd-core": world.stack, EXAMPLE_ENDPOINTS: ",".join(three.endpoints)}
+    DocShell(world, tmp_path).deploy(join_commands, replacements)
     assert world.list_member_names(three.endpoints) == ["core-1", "instance1", "instance2", "instance3"]
     assert capture_cluster_state(three) == before
     outputs = playground.get_outputs("core")
@@ -152,7 +153,7 @@ def write_with_etcdctl(world: World, environment: Mapping[str, str]) -> Iterator
 
 def adapt_commands(lines: Sequence[str]) -> list[str]:
     """Rewrite the page's commands for the stack ``moved`` with three members."""
-    return [line.replace("core", "moved").replace("ClusterSize=1", "ClusterSize=3") for line in lines]
+    return [re.sub("(etcd-)?core", "moved", line).replace("ClusterSize=1", "ClusterSize=3") for line in lines]
 
 
 def test_a_cluster_moves_into_the_stack_while_a_client_writes(

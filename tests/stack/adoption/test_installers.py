@@ -121,7 +121,7 @@ def test_cluster_with_jwt_tokens_migrates_through_a_snapshot(
         parameters = format_parameters(world, Tls="off", EtcdUser="root", EtcdPasswordSecret=secret)
         desk.deploy(
             [setup, *snapshot_commands],
-            {"my-bucket": secret, "--stack migrated": f"--stack migrated {parameters}"},
+            {"my-bucket": secret, "--stack etcd-migrated": f"--stack migrated {parameters}"},
         )
     new_urls = [f"http://{world.machines[0].address}:2379"]
     assert old.run_etcdctl("get", "key", endpoints=new_urls) == "key\nold value\n"

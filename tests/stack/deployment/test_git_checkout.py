@@ -36,6 +36,8 @@ resolve_s3 = true
 capabilities = "CAPABILITY_IAM CAPABILITY_AUTO_EXPAND"
 fail_on_empty_changeset = false
 """
+UPLOAD_BUCKET = "etcd-etcd-resize-000000000000-us-east-1"
+"""The bucket for the uploads of the default role's stacks."""
 UP_TO_DATE_MESSAGE = "Stack etcd is up to date"
 ROLLBACK_TIMEOUT_SECONDS = 30
 
@@ -95,7 +97,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     desk.run_and_keep_environment(install_step, {"~/.venvs/etcd-resize": str(tmp_path / "python")})
     desk.run_verbatim([role_command])
     assert desk.run_verbatim(["command -v etcd-resize"]) == f"{tmp_path}/python/bin/etcd-resize\n"
-    desk.use_policy("deploy")  # Only `etcd-resize role` needs an administrator.
+    desk.use_printed_policy("deploy")  # Only `etcd-resize role` needs an administrator.
     assert "Saved in [default.deploy.parameters]" in desk.run_verbatim([save_command])
     old_line, new_line = (line[1:] for line in resize_diff.splitlines())
     assert old_line in file.read_text(encoding="utf-8").splitlines()
@@ -105,7 +107,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     assert_output_matches(desk.run_verbatim(create_step), create_output)
     assert (desk.folder / ".tools/uv/bin/uv").exists()
     assert desk.run_commands(["git status --short --untracked-files=no"]) == " M samconfig.toml\n"
-    assert (playground.describe_stack(STACK_NAME) or {})["RoleARN"].endswith(":role/etcd-resize")
+    assert (playground.describe_stack(STACK_NAME) or {})["RoleARN"].endswith(":role/etcd-resize-etcd")
     before = playground.get_stack_parameters(STACK_NAME), world.fingerprint_machines()
     desk.run_commands(["etcd-resize samconfig --save --config-env again --stack etcd"])
     assert UP_TO_DATE_MESSAGE in desk.run_commands(["sam deploy --config-env again"])
@@ -133,9 +135,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     assert "If you need no more clusters, run etcd-resize role --delete" in printed
     desk.run_verbatim(["unset AWS_SESSION_TOKEN", delete_role_command])
     assert_only_the_data_remains(world, snapshots_bucket)
-    uploads_bucket, *other_buckets = sorted(list_buckets(playground) - buckets_before)
-    assert other_buckets == [f"etcd-resize-000000000000-{playground.region}", snapshots_bucket]
-    assert uploads_bucket.startswith("aws-sam-cli-managed-")
+    assert list_buckets(playground) - buckets_before == {UPLOAD_BUCKET, snapshots_bucket}
     assert snapshots_bucket.startswith("etcd-snapshots-")
 
 
@@ -238,6 +238,28 @@ def test_sam_delete_spares_the_other_stack_of_a_samconfig_outside_the_clone(
 
 
 @pytest.mark.long
+def test_sam_delete_spares_the_other_stack_whichever_program_has_deployed_last(
+    new_account: Playground, tmp_path: Path
+) -> None:
+    (*_, role_command, save_command), *_ = read_command_blocks("README.md")["Create and resize a cluster"]
+    desk = DocShell(World(new_account, STACK_NAME), tmp_path / "clone", OriginRepository(tmp_path / "origin"))
+    (desk.folder / ".tools").symlink_to(TOOLS_DIR)
+    desk.run_verbatim([role_command, save_command, f"{save_command} --config-env dev --stack etcd-dev"])
+    desk.add_playground_parameters()
+    desk.run_verbatim(["sed -i s/ClusterSize=3/ClusterSize=1/ samconfig.toml", "sam build"])
+
+    desk.run_verbatim(["etcd-resize deploy --config-env dev"])
+    files_of_development = list_uploads(new_account)
+
+    for deploy_command in ("etcd-resize deploy --config-env default", "sam deploy"):
+        desk.run_verbatim([deploy_command])
+        assert "Deleting S3 object" in desk.run_verbatim(["sam delete --no-prompts"])
+        assert files_of_development <= list_uploads(new_account), deploy_command
+
+    desk.run_verbatim(["etcd-resize resize 2 --config-env dev --yes"])
+
+
+@pytest.mark.long
 def test_sam_of_make_build_and_the_samconfig_of_the_last_release_keep_working(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -262,6 +284,7 @@ def test_sam_of_make_build_and_the_samconfig_of_the_last_release_keep_working(
         make_build_commands, {"make build": "make --old-file .tools/sam/stamp build"}
     )
     assert "--guided" not in built, "it writes the size into samconfig.toml"
+    desk.run_commands(["etcd-resize role --whole-account"])  # The account of the last release has this role.
     desk.deploy([create_command], {"ClusterSize=3": "ClusterSize=1"})
     before = world.fingerprint_machines()
     desk.run_commands(redeploy_commands, {"ClusterSize=3": "ClusterSize=1"})
@@ -375,6 +398,10 @@ def list_service_roles(playground: Playground) -> list[str]:
 
 def list_buckets(playground: Playground) -> set[str]:
     return {bucket["Name"] for bucket in playground.client("s3").list_buckets()["Buckets"]}
+
+
+def list_uploads(playground: Playground) -> set[str]:
+    return {item["Key"] for item in playground.client("s3").list_objects_v2(Bucket=UPLOAD_BUCKET)["Contents"]}
 
 
 def read_tag_names(playground: Playground) -> set[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 import subprocess
 from pathlib import Path
@@ -17,7 +18,7 @@ from tests.support.checkout.git_origin import OriginRepository
 from tests.support.checkout.user_computer import UserComputer
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd
-from tests.support.stacks.permissions import read_denials, sign_in_as_operator
+from tests.support.stacks.permissions import create_role, read_denials
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
@@ -108,16 +109,17 @@ def test_the_installed_command_creates_and_resizes_a_cluster_and_shows_its_keys(
             "EtcdVersion": playground.get_required_parameters()["EtcdVersion"],
         }
         computer.run(role_command, playground.aws_variables)
-        deployer = playground.aws_variables | sign_in_as_operator(playground, "deploy")
+        policy = json.loads(computer.run(f"{role_command} --policy deploy", playground.aws_variables))
+        create_role(playground, "etcd-deploy", policy)
+        deployer = playground.aws_variables | {"AWS_SESSION_TOKEN": "role/etcd-deploy"}
         computer.run(
             " ".join([deploy_command, *(f"{name}={value}" for name, value in parameters.items())]),
             deployer,
         )
         assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
-        assert (playground.describe_stack("etcd") or {})["RoleARN"].endswith(":role/etcd-resize")
+        assert (playground.describe_stack("etcd") or {})["RoleARN"].endswith(":role/etcd-resize-etcd")
         computer.run(resize_command, deployer)
-        (denial,) = read_denials(playground, "etcd-deploy")
-        assert "s3:PutBucketPolicy" in denial, "only the optional policy of the new upload bucket is denied"
+        assert read_denials(playground, "etcd-deploy") == []
         assert world.list_member_names() == [f"etcd-{number}" for number in range(1, 6)]
 
         computer.add_program(require_etcd().with_name("etcdctl"))

@@ -175,7 +175,7 @@ def test_parent_deploys_a_stack_that_has_its_own_role_once_it_passes_the_boundar
     user.run(deploy, size=1)
     nested = user.get_cluster_stack()
 
-    user.run(["etcd-resize role", f"etcd-resize deploy --stack {nested}"])
+    user.run(["etcd-resize role --whole-account", f"etcd-resize deploy --stack {nested}"])
     assert "RoleARN" not in (user.playground.describe_stack(nested) or {})
 
     user.run([f"etcd-resize deploy --stack {nested} --role-arn etcd-resize LogRetentionDays=7"])

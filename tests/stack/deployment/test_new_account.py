@@ -64,7 +64,7 @@ def test_deploy_reports_quota_and_zone_together_and_vpc_and_role_warn(
             "ClusterSize=3 with t4g.small needs 6 vCPUs, and this account's quota in us-east-1"
         )
         assert zone.startswith(f"AWS has no t4g.small in us-east-1b ({playground.subnet_ids[1]})")
-        for arguments in (["vpc"], ["role", "--tag", "team=data"]):
+        for arguments in (["vpc"], ["role", "--whole-account", "--tag", "team=data"]):
             assert command.main(["--stack", "limited", *arguments]) == 0
             printed = capsys.readouterr()
             assert f"Warning: {quota}\n" in printed.err

@@ -60,9 +60,11 @@ def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_re
     )
     for world in (first, staging, prod):
         request.addfinalizer(world.tear_down)
-    # The account already has the default role and the stack of the README.
+    # The account already has the whole-account role, and a stack that uses it.
     DocShell(first, tmp_path / "first").deploy(
-        ["sam deploy $(etcd-resize role) --parameter-overrides ClusterSize=1 $(etcd-resize vpc)"]
+        [
+            "sam deploy $(etcd-resize role --whole-account) --parameter-overrides ClusterSize=1 $(etcd-resize vpc)"
+        ]
     )
     desk = DocShell(prod, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
     sign_in_as_pipeline(playground, desk)
@@ -99,7 +101,9 @@ def test_status_names_a_missing_boundary_and_samconfig_supplies_it(
 ) -> None:
     world = new_world(playground, "unbounded")
     desk = DocShell(world, tmp_path / "desk")
-    desk.run_commands(["! sam deploy $(etcd-resize role) --parameter-overrides ClusterSize=1 …"])
+    desk.run_commands(
+        ["! sam deploy $(etcd-resize role --whole-account) --parameter-overrides ClusterSize=1 …"]
+    )
     assert world.status == "ROLLBACK_COMPLETE"
     for command in ("! etcd-resize status", "etcd-resize why"):
         printed = desk.run_commands([command])

@@ -97,7 +97,7 @@ def test_address_is_validated_confirmed_changed_and_removed_under_the_service_ro
 
     world.resize(1)
     desk, machines = DocShell(world, tmp_path), world.fingerprint_machines()
-    desk.run_commands(["etcd-resize role"])
+    desk.run_commands(["etcd-resize role --whole-account"])
     request.addfinalizer(lambda: DocShell(world, tmp_path).run_commands(["etcd-resize role --delete"]))
     request.addfinalizer(world.delete)
     desk.use_policy("deploy").run_commands([f"etcd-resize deploy AlarmEmail={MISTYPED_ADDRESS}"])

@@ -369,7 +369,7 @@ def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCa
     After the rollback, it also advised replacing a healthy member.
     """
     night.desk.run_commands(
-        ["etcd-resize role", "etcd-resize deploy --role-arn etcd-resize HealAfterMinutes=30"]
+        ["etcd-resize role --whole-account", "etcd-resize deploy --role-arn etcd-resize HealAfterMinutes=30"]
     )
     iam, policy = night.world.playground.client("iam"), {"RoleName": "etcd-resize", "PolicyName": "lacking"}
     denied = {"Effect": "Deny", "Action": "ec2:DescribeVpcs", "Resource": "*"}

@@ -18,11 +18,23 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
+from tests.support.checkout.shared_build import install_shared_build
 from tests.support.fakes.stacks.same_name_stack import SameNameWorld
+from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 SNAPSHOT_PLACEHOLDER = "s3://<bucket>/etcd/snapshots/<name>.db"
+
+
+@pytest.fixture(scope="module")
+def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
+    """Start a new account, in which the README creates the confined role. Other tests leave the whole-account role."""
+    folder = tmp_path_factory.mktemp("account")
+    with Playground(folder, network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()) as running:
+        install_shared_build(running, tmp_path_factory)
+        yield running
 
 
 @pytest.fixture(scope="module")

@@ -134,7 +134,7 @@ def desk(world: SameNameWorld, tmp_path_factory: pytest.TempPathFactory) -> DocS
     etcd = (
         f"EtcdVersion={world.playground.format_etcd_version_parameter(world.playground.default_etcd_version)}"
     )
-    created.run_commands(["etcd-resize role"])  # Only this command needs an administrator.
+    created.run_commands(["etcd-resize role --whole-account"])  # Only this command needs an administrator.
     created.use_policy("deploy").deploy([deploy_command], {"ClusterSize=3": f"ClusterSize=3 {etcd}"})
     return created.use_policy("on-call")
 

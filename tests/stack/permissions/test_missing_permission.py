@@ -85,7 +85,7 @@ def test_page_grants_one_action_to_the_service_role_and_one_to_a_function(
     edit_resource(clone / "role.yaml", "Boundary", f"{FUNCTION_ACTION},", "")
     edit_resource(clone / "template.yaml", "NetworkRole", f", {FUNCTION_ACTION}", "")
     computer.add_program(find_aws_cli())
-    run("pip install .", "etcd-resize role", f"! {format_creation_command(world)}")
+    run("pip install .", "etcd-resize role --whole-account", f"! {format_creation_command(world)}")
     assert f"AWSCloudFormation is not authorized to perform: {SERVICE_ROLE_ACTION}" in run(*why)
 
     run(*grant_to_service_role, f"! {deploy[0]}")
@@ -105,7 +105,7 @@ def test_page_grants_one_action_to_the_service_role_and_one_to_a_function(
     world.wait_for_healthy_voters(1)
 
 
-@pytest.mark.parametrize("prefix", ["", "orders"], ids=["default", "prefix"])
+@pytest.mark.parametrize("prefix", ["", "orders"], ids=["whole account", "prefix"])
 def test_advice_grants_what_aws_newly_needs_and_keeps_the_attached_policies(
     world: World, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, prefix: str
 ) -> None:
@@ -115,7 +115,8 @@ def test_advice_grants_what_aws_newly_needs_and_keeps_the_attached_policies(
     policy = iam.create_policy(PolicyName="company", PolicyDocument=document)["Policy"]["Arn"]
     install_shared_build(world.playground, tmp_path_factory)
     desk = DocShell(world, tmp_path / "desk")
-    desk.run_verbatim([f"etcd-resize role {prefix and f'--prefix {prefix}'} ManagedPolicyArns={policy}"])
+    selection = f"--prefix {prefix}" if prefix else "--whole-account"
+    desk.run_verbatim([f"etcd-resize role {selection} ManagedPolicyArns={policy}"])
     (control_dir := world.playground.control_dir / world.stack).mkdir(exist_ok=True)
     (control_dir / "demanded").write_text("\n".join((*COVERED_READS, *UNCOVERED_ACTIONS)), encoding="utf-8")
 

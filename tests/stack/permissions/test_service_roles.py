@@ -197,7 +197,7 @@ def test_stack_without_a_role_adopts_the_role_and_keeps_its_dns_records(
         desk.run_commands(["etcd-resize deploy ClusterSize=3"])
     desk.run_commands(["etcd-resize role"])
     delete_role_by_hand(playground)
-    desk.run_commands(["etcd-resize role"])
+    desk.run_commands(["etcd-resize role --whole-account"])
     assert_dry_run_only_previews(
         desk, fresh, "etcd-resize --stack planned deploy ClusterSize=3", "joining: etcd-1, etcd-2, etcd-3"
     )

@@ -20,7 +20,9 @@ def world(playground: Playground, request: pytest.FixtureRequest, tmp_path: Path
     """Create one of the two service roles, and prepare a stack that will use it."""
     world = World(playground, f"{request.param or 'labelled'}-etcd")
     shell = DocShell(world, tmp_path / "administrator")
-    role_command = f"etcd-resize role --prefix {request.param}" if request.param else "etcd-resize role"
+    role_command = (
+        f"etcd-resize role --prefix {request.param}" if request.param else "etcd-resize role --whole-account"
+    )
     shell.run_commands([role_command])
 
     yield world

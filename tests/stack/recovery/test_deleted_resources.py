@@ -135,7 +135,7 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
     deploy = (
         "etcd-resize deploy --role-arn etcd-resize ClusterName=swept ClusterSize=1 CloudWatchMetrics=all …"
     )
-    desk.deploy(["etcd-resize role", deploy])
+    desk.deploy(["etcd-resize role --whole-account", deploy])
     desk.use_policy("on-call")
     run_etcdctl(desk, "put kept yes")
     before, physical_ids = world.describe_members_by_id(), get_physical_ids(playground, "swept")

@@ -43,7 +43,7 @@ def test_all_members_get_a_newer_image_automatically(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     (deploy_commands,) = read_command_blocks("docs/guides/replacing.md")["Patch the operating system"]
-    enable_refresh_commands = ["etcd-resize role", *deploy_commands]
+    enable_refresh_commands = ["etcd-resize role --whole-account", *deploy_commands]
     (pin_image_commands,) = read_command_blocks("docs/guides/replacing.md")["Stay on an image"]
     world = new_world(playground, "patched")
     world.resize(3)
@@ -94,7 +94,7 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
 ) -> None:
     """The newer archive contains the programs of the known release, so members still report the known version."""
     (deploy_commands,) = read_command_blocks("docs/guides/replacing.md")["Patch the operating system"]
-    enable_refresh_commands = ["etcd-resize role", *deploy_commands]
+    enable_refresh_commands = ["etcd-resize role --whole-account", *deploy_commands]
     known = playground.default_etcd_version
     minor, _, patch = known.rpartition(".")
     newer = f"{minor}.{int(patch) + 1}"

@@ -243,7 +243,7 @@ def test_whole_life_with_keys_under_a_service_role(
         },
     ).split()[-1]
     assert copy_key.startswith(f"arn:aws:kms:eu-west-1:{OTHER_ACCOUNT}:")
-    options = f" --prefix {prefix}" if prefix else ""
+    options = f" --prefix {prefix}" if prefix else " --whole-account"
     administrator.run_commands(
         [
             f"etcd-resize role{options}" + (f" CopyBuckets={bucket}" if prefix else ""),

@@ -142,7 +142,9 @@ def test_stack_joins_an_existing_tls_cluster_with_that_clusters_ca(
             desk = DocShell(valid, tmp_path / "desk")
             (desk.folder / "ca.pem").write_text(existing.authority.certificate)
             (desk.folder / "ca-key.pem").write_text(existing.authority.key)
-            desk.deploy(join_commands, {"https://10.0.0.5:2379,https://10.0.0.6:2379": seed})
+            desk.deploy(
+                join_commands, {"etcd-core": "core", "https://10.0.0.5:2379,https://10.0.0.6:2379": seed}
+            )
             assert valid.list_member_names([seed]) == ["core-1", "theirs-1"]
             valid.delete()
             assert valid.list_member_names([seed]) == ["theirs-1"]

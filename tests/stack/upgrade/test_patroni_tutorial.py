@@ -139,7 +139,7 @@ def test_patroni_keeps_its_primary_and_its_rows_from_etcd_3_4_with_v2_to_etcd_3_
     )
     network = network.replace(" StabilizationSeconds=0", "")  # Patroni needs the default.
     join_values = {
-        "--stack core ClusterSize=1 ClusterName=core": "ClusterSize=3",
+        "--stack etcd-core ClusterSize=1 ClusterName=core": "ClusterSize=3",
         "http://10.0.0.5:2379,http://10.0.0.6:2379,http://10.0.0.7:2379": ",".join(old.endpoints),
         NETWORK_PLACEHOLDER: f"{network} EtcdOptions=enable-v2=true",
     }

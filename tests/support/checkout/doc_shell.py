@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -17,7 +18,7 @@ from playground.host.tools import ROOT, find_etcd
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.git_origin import OriginRepository
-from tests.support.stacks.permissions import sign_in_as_operator
+from tests.support.stacks.permissions import create_role, sign_in_as_operator
 
 PLACEHOLDER_PATTERN = re.compile(r"…|<[A-Za-z]+>|0123456789abcdef0")
 """The placeholders that the reader of a page must replace."""
@@ -54,6 +55,15 @@ class DocShell:
     def use_policy(self, policy: str) -> Self:
         """Run all further commands under one of the operators' policies instead of as an administrator."""
         self._environment |= sign_in_as_operator(self._playground, policy, self._world.stack)
+        return self
+
+    def use_printed_policy(self, policy: str) -> Self:
+        """Run all further commands under the policy that the command prints for the role of this stack."""
+        document = json.loads(self.run_commands([f"etcd-resize role --policy {policy} 2>/dev/null"]))
+        role = f"{self._world.stack}-{policy}"
+        create_role(self._playground, role, document)
+
+        self._environment["AWS_SESSION_TOKEN"] = f"role/{role}"
         return self
 
     def _write_samconfig(self) -> None:
