@@ -1,6 +1,6 @@
 """Choose how S3 encrypts an object, and recognize the failures of a KMS key.
 
-The user's key protects etcd's data, and never the means to operate the stack. Data is written without a header, so
+The snapshots' key protects etcd's data, and never the means to operate the stack. Data is written without a header, so
 that it gets the bucket's default, as the presigned uploads of the agents do. Everything else names its encryption.
 """
 

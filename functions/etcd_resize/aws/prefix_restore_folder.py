@@ -26,7 +26,7 @@ class PrefixRestoreFolder(SnapshotStore):
         self._put_data(key, content)
 
     def write_secret(self, key: str, secret: bytes) -> None:
-        """Store a secret that outlives a run, and so must not depend on the user's KMS key."""
+        """Store a secret that outlives a run, and so must not depend on the snapshots' KMS key."""
         self._put_object(key, secret)
 
     def presign_object(self, key: str) -> str:

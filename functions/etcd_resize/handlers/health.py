@@ -171,7 +171,7 @@ def _start_reads(
 def _select_reads_after_member_tests(stack: ManagedStack, *, on_demand: bool) -> dict[Topic, TopicReader]:
     """Return the reads that need the members' results, or that would compete with their tests for the proxy."""
     readers: dict[Topic, TopicReader] = {}
-    if stack.settings.snapshot_key:
+    if stack.snapshot_key:
         readers[Topic.SNAPSHOT_KEY] = _add_key_problem
     if stack.settings.version.name != releases.DISTRIBUTION:
         readers[Topic.NEWER_ETCD] = _add_newer_etcd_release
@@ -266,15 +266,17 @@ def _add_newer_etcd_release(stack: ManagedStack, observed: Observations) -> Obse
 
 
 def _add_key_problem(stack: ManagedStack, observed: Observations) -> Observations:
-    """Test ``SnapshotKeyArn`` with the role that stores the snapshots."""
-    key = stack.settings.snapshot_key
+    """Test the snapshots' KMS key with the role that stores them."""
+    if not (key := stack.snapshot_key):
+        return observed
+
     try:
         used_key = stack.services.proxy.probe_encryption(stack.cluster)
     except (Refused, Retryable) as error:
         if error.problem.kind != "key":
             raise
         return replace(observed, key_problem=describe_unusable_key(key, error.problem))
-    if used_key == key:
+    if used_key == key.arn:
         return observed
     return replace(observed, key_problem=describe_bypassed_key(key, used_key))
 

@@ -357,14 +357,6 @@ class KmsKeyHandler(MinistackHandler):
                 )
         return super().update(request, old, old_properties)
 
-    def delete(self, request: ResourceRequest, physical: str) -> None:
-        """Schedule the deletion of a KMS key, but keep the key usable for S3.
-
-        The key gets a marker that exempts it from the checks in ``s3.encryption``.
-        """
-        (internals.kms._resolve_key(physical) or {})["_left"] = True
-        super().delete(request, physical)
-
 
 PermissionCheck = Callable[[Record, str, str, Mapping[str, str]], str]
 """A function that returns why CloudFormation may not perform an operation, or an empty string if it may. It

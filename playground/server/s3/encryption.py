@@ -126,11 +126,7 @@ def _accept_kms_without_key_id() -> None:
 
 
 def _find_key_error(name: str, bucket: str = "") -> Any:
-    """Return S3's response if it cannot use this key, or None. Pass the ``bucket`` for a new object.
-
-    A key that was deleted along with its stack keeps working, so that tests can connect to the members after a failed
-    stack deletion.
-    """
+    """Return S3's response if it cannot use this key, or None. Pass the ``bucket`` for a new object."""
     if not name or name.endswith(AWS_MANAGED_KEY_ALIAS):
         return None
     error, key = internals.s3._error, find_kms_key(name)
@@ -142,7 +138,7 @@ def _find_key_error(name: str, bucket: str = "") -> Any:
     if key.get("KeySpec", "SYMMETRIC_DEFAULT") != "SYMMETRIC_DEFAULT":
         return error("KMS.InvalidKeyUsageException", f"{key['Arn']} is no symmetric encryption key.", 400)
     code, state = KMS_ERRORS_BY_KEY_STATE.get(key["KeyState"], ("", ""))
-    return error(code, f"{key['Arn']} is {state}.", 400) if code and "_left" not in key else None
+    return error(code, f"{key['Arn']} is {state}.", 400) if code else None
 
 
 def _check_keys_of_whole_objects() -> None:

@@ -197,7 +197,7 @@ class Observations:
 
     @property
     def is_key_unusable(self) -> bool:
-        """Return whether the user's KMS key must count as unusable, because its test has failed or has no result."""
+        """Return whether the snapshots' key must count as unusable, because its test has failed or has no result."""
         return Topic.SNAPSHOT_KEY in self.unknown or bool(self.key_problem and self.key_problem.kind == "key")
 
     @property

@@ -80,7 +80,7 @@ class HealingState:
     """The age of the newest snapshot divided by the maximum age, so that a value above 1 means too old. It is None
     if there is no maximum."""
     is_key_unusable: bool = False
-    """Whether the user's KMS key is known to keep snapshots from being stored."""
+    """Whether the snapshots' KMS key is known to keep snapshots from being stored."""
     failed_zones: frozenset[str] = frozenset()
     """The availability zones that EC2 is known to report as impaired or unavailable."""
     divergences: tuple[Divergence, ...] = ()

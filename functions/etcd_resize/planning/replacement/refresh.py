@@ -70,7 +70,7 @@ class RefreshState:
     """The age of the newest snapshot divided by the maximum age, so that a value above 1 means too old. It is None
     if there is no maximum."""
     is_key_unusable: bool = False
-    """Whether the user's KMS key is known to keep snapshots from being stored."""
+    """Whether the snapshots' KMS key is known to keep snapshots from being stored."""
     healing: str = ""
     """A description of what healing is doing or waiting for, or empty if there is nothing to heal."""
     divergences: tuple[Divergence, ...] = ()

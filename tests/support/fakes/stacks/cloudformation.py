@@ -7,7 +7,7 @@ the same.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -22,6 +22,7 @@ from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Overtaken, Unfinished
 from etcd_resize.handlers import provider
+from etcd_resize.model.aws.kms_keys import OWN_KEY_PLACEHOLDER
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.plan import Clock
@@ -29,6 +30,9 @@ from playground.client.account import DeploymentResult
 from tests.support.fakes.builders import events
 from tests.support.fakes.services.aws import FakeImages, FakeInstances, FakeSecrets, FakeStacks
 from tests.support.fakes.services.bucket import FakeBucket
+
+OWN_KEY = "arn:aws:kms:us-east-1:000000000000:key/created-by-etcd"
+"""The KMS key that the stack creates if its settings ask for one."""
 
 
 @dataclass
@@ -80,6 +84,8 @@ class FakeCloudFormation:
     """The time in seconds that the function has for one event."""
     event_summaries: list[str] = field(default_factory=list)
     """A short summary of each event, and of each start and stop of an instance."""
+    own_snapshot_key: str = field(init=False, default="")
+    """The KMS key that the functions find in their environment."""
     _property_histories: dict[str, PropertyHistory] = field(init=False, default_factory=dict)
 
     # --- Methods that a subclass implements ---
@@ -174,10 +180,16 @@ class FakeCloudFormation:
 
     # --- The steps that CloudFormation takes for these actions ---
 
+    def apply_snapshot_key(self, settings: Mapping[str, str]) -> None:
+        """Give the bucket and the functions the key of these settings. They are updated before ``Settings``."""
+        key = settings.get("SnapshotKeyArn", "")
+        self.own_snapshot_key = OWN_KEY if key == OWN_KEY_PLACEHOLDER else ""
+        self.bucket.s3.default_key = self.own_snapshot_key or key
+
     def send_settings_event(self, action: str = "Update", **changes: str) -> Attributes:
         """Apply the changes to the settings, and send an event for the resource ``Settings``."""
         self.settings = self.settings | changes
-        self.bucket.s3.default_key = self.settings.get("SnapshotKeyArn", "")  # The bucket is updated first.
+        self.apply_snapshot_key(self.settings)
         attributes = self._send_event(
             action, SETTINGS_RESOURCE_TYPE, events.SETTINGS | self.settings, events.STATE_PREFIX
         )
