@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from etcd_resize_cli.cloud.iam.role_prefixes import MAX_PREFIX_LENGTH, RoleReach
-from etcd_resize_cli.cloud.iam.roles import PREFIX_TAG, ROLE_STACK_NAME, format_role_name
+from etcd_resize_cli.cloud.iam.role_prefixes import MAX_PREFIX_LENGTH, ROLE_STACK_NAME, RoleReach
+from etcd_resize_cli.cloud.iam.roles import PREFIX_TAG, format_role_name
 from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
 from etcd_resize_cli.cloud.session import permissions
 from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY, STACK_NAMES, Grant
@@ -30,19 +30,24 @@ IMPORT_DENIAL: Statement = {
 
 
 def build_shared_role_policy(name: str, stack: str) -> dict[str, Any]:
-    """Return an operator's policy for the stacks that use the default service role, and begin with ``stack``."""
+    """Return an operator's policy for the stacks that use the whole-account role, and begin with ``stack``."""
     statements = _merge_grants(GRANTS_BY_POLICY[name], stack[:MAX_PREFIX_LENGTH])
+    return _build_document(name, [*statements, *_deny_changes_of_role_stacks(statements, stack)])
+
+
+def _deny_changes_of_role_stacks(statements: list[Statement], prefix: str) -> list[Statement]:
+    """Return the denial that protects the service roles' stacks, if the prefix matches them, as ``etcd`` does."""
     changes = [
         action
         for statement in statements
         for action in statement["Action"]
         if re.match(r"cloudformation:(?!Describe|Get|List)", action)
     ]
-    # For example, etcd* also matches the service roles' stacks.
-    if changes and ROLE_STACK_NAME.startswith(stack):
-        stacks = [f"arn:*:cloudformation:*:*:stack/{ROLE_STACK_NAME}{suffix}/*" for suffix in ("", "-*")]
-        statements.append({"Effect": "Deny", "Action": changes, "Resource": stacks})
-    return _build_document(name, statements)
+    if not (changes and ROLE_STACK_NAME.startswith(prefix)):
+        return []
+
+    stacks = [f"arn:*:cloudformation:*:*:stack/{ROLE_STACK_NAME}*"]
+    return [{"Effect": "Deny", "Action": changes, "Resource": stacks}]
 
 
 def build_prefix_role_policy(name: str, reach: RoleReach) -> dict[str, Any]:
@@ -51,6 +56,7 @@ def build_prefix_role_policy(name: str, reach: RoleReach) -> dict[str, Any]:
         (_confine_grant(grant, reach) for grant in GRANTS_BY_POLICY[name]), reach.prefix
     )
     if name != READ_ONLY_POLICY:
+        statements += _deny_changes_of_role_stacks(statements, reach.prefix)
         statements += [*_merge_grants(_grant_named_resources(reach), reach.prefix), IMPORT_DENIAL]
     return _build_document(name, statements)
 

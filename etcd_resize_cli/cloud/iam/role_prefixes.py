@@ -7,7 +7,7 @@ boundary in prefix-role.yaml.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
@@ -24,6 +24,10 @@ RESERVED_PREFIXES = {
     "aws-sam-cli-managed": "the stack and the bucket of sam",
 }
 """The beginnings of names that no prefix may match, each with the resources that have such names."""
+DEFAULT_PREFIX = "etcd"
+"""The prefix of the default role. It may overlap a reserved one, because the policies deny the roles' stacks."""
+ROLE_STACK_NAME = "etcd-resize-role"
+"""The name of the whole-account role's stack, with which the names of the other roles' stacks begin."""
 LIST_PARAMETERS = ("Buckets", "CopyBuckets", "Secrets", "Domains")
 """The parameters of prefix-role.yaml that name resources outside the prefix. The role has a tag for each."""
 SECRET_ARN_PATTERN = re.compile(r"arn:(?:[^:]*:){4}secret:(?P<name>.+?)(?:-\w{6})?")
@@ -43,7 +47,8 @@ def find_prefix_error(prefix: str, other_prefixes: Iterable[str] = ()) -> str:
             " the names that it generates: choose a shorter one"
         )
 
-    owners = {**RESERVED_PREFIXES, **dict.fromkeys(other_prefixes, "the stacks of another service role")}
+    reserved = {} if prefix == DEFAULT_PREFIX else RESERVED_PREFIXES
+    owners = {**reserved, **dict.fromkeys(other_prefixes, "the stacks of another service role")}
     for other, owner in owners.items():
         if prefix.startswith(other) or other.startswith(prefix):
             return (
@@ -53,10 +58,19 @@ def find_prefix_error(prefix: str, other_prefixes: Iterable[str] = ()) -> str:
     return ""
 
 
-def list_possible_prefixes(stack_name: str) -> list[str]:
-    """Return each valid prefix with which a stack's name begins."""
+def has_default_prefix(stack_name: str) -> bool:
+    """Return whether a stack has one of the names for which ``etcd-resize role`` creates the default role."""
+    first_word = stack_name.partition("-")[0]
+    return first_word == DEFAULT_PREFIX and not stack_name.startswith(ROLE_STACK_NAME)
+
+
+def list_possible_prefixes(stack_name: str, other_prefixes: Collection[str] = ()) -> list[str]:
+    """Return each valid prefix that could serve a stack and overlaps none of the others, longest first."""
+    if stack_name.startswith(ROLE_STACK_NAME):
+        return []
+
     beginnings = (stack_name[:length] for length in range(min(len(stack_name), MAX_PREFIX_LENGTH), 0, -1))
-    return [prefix for prefix in beginnings if not find_prefix_error(prefix)]
+    return [prefix for prefix in beginnings if not find_prefix_error(prefix, other_prefixes)]
 
 
 @dataclass(frozen=True)

@@ -14,32 +14,33 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.iam.role_prefixes import (
     LIST_PARAMETERS,
+    ROLE_STACK_NAME,
     RoleReach,
     find_prefix_error,
+    has_default_prefix,
     list_possible_prefixes,
 )
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 
 ROLE_NAME = "etcd-resize"
-"""The name of the default role."""
-ROLE_STACK_NAME = "etcd-resize-role"
-"""The name of the default role's stack."""
+"""The name of the whole-account role, with which the names of the other roles begin."""
 ROLE_TEMPLATE_NAME = "role.yaml"
 PREFIX_ROLE_TEMPLATE_NAME = "prefix-role.yaml"
 BOUNDARY_PARAMETER = "PermissionsBoundary"
 """The cluster stack's parameter for the permissions boundary. The service role creates only roles with its boundary."""
 ROLE_COMMAND = "etcd-resize role"
 """The command that updates the role of the stack that ``--stack`` names. Each advised command gets that option."""
-CREATE_DEFAULT_ROLE_ADVICE = (
-    f"To create the default role, which reaches the whole account, run {ROLE_COMMAND}"
-)
+CREATE_DEFAULT_ROLE_ADVICE = f"To create one, run {ROLE_COMMAND}"
+WHOLE_ACCOUNT_OPTION = "--whole-account"
+WHOLE_ACCOUNT_ROLE = "the whole-account role, which reaches other workloads' secrets and buckets"
+"""The words with which all advice names the role without a prefix."""
 ROLE_TAG_PREFIX = "etcd-resize:"
 """The prefix of the keys of the role's tags."""
 PREFIX_TAG = f"{ROLE_TAG_PREFIX}prefix"
 """The tag of a role that serves only the stacks with one prefix, and of the KMS keys of these stacks."""
 PREFIX_PARAMETER = "RolePrefix"
-"""The cluster stack's parameter for the prefix of its service role. It is empty for the default role."""
+"""The cluster stack's parameter for the prefix of its service role. It is empty for the whole-account role."""
 OUTDATED_ROLE_PROBLEM = Problem(
     "outdated",
     "the service role and its permissions boundary are older than the stack's release, so a restore, a repair or an"
@@ -61,7 +62,7 @@ class ServiceRole:
     stack_id: str
     """The ID of the stack that contains the role."""
     prefix: str = ""
-    """The text with which the names of the role's stacks begin. The default role has none, and serves all stacks."""
+    """The text with which the names of the role's stacks begin. The whole-account role has none."""
     named_resources: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """The resources outside the prefix that its stacks may use, by the parameter of prefix-role.yaml."""
 
@@ -91,7 +92,7 @@ class ServiceRole:
 
 
 def format_role_name(prefix: str) -> str:
-    """Return the name of the service role with this prefix, or of the default role if the prefix is empty."""
+    """Return the name of the service role with this prefix, or of the whole-account role if the prefix is empty."""
     return _append_prefix(ROLE_NAME, prefix)
 
 
@@ -122,7 +123,7 @@ def get_role_prefix(stack: Stack) -> str:
 
 
 def choose_role_prefix(account: Account, name: str, stack: Stack | None) -> str:
-    """Return the prefix of the service role that is responsible for a stack, or an empty string for the default role.
+    """Return the prefix of a stack's service role, or an empty string for the whole-account role.
 
     An existing stack keeps its prefix, because a move to another role could not be rolled back. A new stack gets the
     role whose prefix its name begins with. Prefixes do not overlap, so there is at most one.
@@ -134,7 +135,7 @@ def choose_role_prefix(account: Account, name: str, stack: Stack | None) -> str:
             if find_service_role(account, prefix):
                 return prefix
         except ClientError as error:
-            # The user's policy may allow only the default role. The command reports the denial.
+            # The user's policy may allow only the whole-account role. The command reports the denial.
             if get_error_code(error) not in ACCESS_DENIED_CODES:
                 raise
     return ""
@@ -174,6 +175,27 @@ def try_list_role_prefixes(account: Account) -> list[str]:
     with denials.skip_on_error("list the service roles", warn_if_denied=False):
         return list_role_prefixes(account)
     return []
+
+
+def format_role_command(prefix: str) -> str:
+    """Return the command that selects the role with this prefix, or the whole-account role if the prefix is empty."""
+    return f"{ROLE_COMMAND} --prefix {prefix}" if prefix else f"{ROLE_COMMAND} {WHOLE_ACCOUNT_OPTION}"
+
+
+def advise_role_for_new_stack(name: str) -> str:
+    """Return the advice that creates a role for a new stack, in an account that has none."""
+    if has_default_prefix(name):
+        return CREATE_DEFAULT_ROLE_ADVICE
+    if prefixes := list_possible_prefixes(name):
+        return f"To create one, run {format_role_command(prefixes[0])}"
+    return f"Its name allows no prefix. To create {WHOLE_ACCOUNT_ROLE}, run {format_role_command('')}"
+
+
+def advise_role_for_existing_stack(stack: Stack) -> str:
+    """Return the advice that creates the missing role of a stack. A stack cannot get a prefix after its creation."""
+    if get_role_prefix(stack):
+        return CREATE_DEFAULT_ROLE_ADVICE
+    return f"To create {WHOLE_ACCOUNT_ROLE}, run {format_role_command('')}"
 
 
 def describe_served_names(prefixes: Sequence[str]) -> str:

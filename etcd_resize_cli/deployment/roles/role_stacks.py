@@ -1,7 +1,7 @@
 """Create, update and delete the stacks that contain the service roles.
 
-``etcd-resize role`` creates the default role from role.yaml, and a role with a prefix from prefix-role.yaml. Each role
-serves all regions.
+``etcd-resize role`` creates a role with a prefix from prefix-role.yaml, and the whole-account role from role.yaml. Each
+role serves all regions.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     find_stack,
     get_stack,
 )
-from etcd_resize_cli.cloud.iam.role_prefixes import find_prefix_error
+from etcd_resize_cli.cloud.iam.role_prefixes import ROLE_STACK_NAME, find_prefix_error
 from etcd_resize_cli.cloud.iam.roles import (
     BOUNDARY_PARAMETER,
     PREFIX_ROLE_TEMPLATE_NAME,
-    ROLE_COMMAND,
     ROLE_NAME,
     ROLE_TEMPLATE_NAME,
     ServiceRole,
     describe_role,
     find_service_role,
+    format_role_command,
     format_role_name,
     format_role_stack_name,
     get_bundled_role_revision,
@@ -79,7 +79,7 @@ def list_isolation_warnings(account: Account, role: ServiceRole) -> Iterator[str
     """Yield a warning for each way in which the stacks of a prefix are not isolated from the rest of the account."""
     if find_service_role(account):
         yield (
-            f"Warning: the default service role {ROLE_NAME} exists. Whoever can deploy a stack with it can still reach"
+            f"Warning: the whole-account role {ROLE_NAME} exists. Whoever can deploy a stack with it can still reach"
             f" the stacks that begin with {role.prefix}. Delete it when no stack uses it any more."
         )
 
@@ -89,13 +89,7 @@ def list_isolation_warnings(account: Account, role: ServiceRole) -> Iterator[str
             " only as far as that policy confines them."
         )
 
-    def lacks_role_of_prefix(stack: Mapping[str, Any]) -> bool:
-        is_top_level = not stack.get("ParentId")
-        return (
-            is_top_level and stack["StackName"].startswith(role.prefix) and stack.get("RoleARN") != role.arn
-        )
-
-    stacks, errors_by_region = _find_stacks(account, lacks_role_of_prefix)
+    stacks, errors_by_region = _find_stacks(account, partial(is_foreign_stack, role.prefix))
     if stacks:
         yield (
             f"Warning: these stacks begin with {role.prefix}, but do not use its role, and are not moved to it:"
@@ -105,6 +99,41 @@ def list_isolation_warnings(account: Account, role: ServiceRole) -> Iterator[str
     if errors_by_region:
         regions = ", ".join(sorted(errors_by_region))
         yield f"These regions could not be checked for other stacks with the prefix: {regions}."
+
+
+def is_foreign_stack(prefix: str, description: Mapping[str, Any]) -> bool:
+    """Return whether the role with this prefix would reach a top-level stack that does not use that role."""
+    name = description["StackName"]
+    if description.get("ParentId") or name.startswith(ROLE_STACK_NAME):
+        return False
+
+    # A failed or pending creation without a role has neither resources nor permissions that could be misused.
+    is_empty = description.get("StackStatus") in {"ROLLBACK_COMPLETE", "REVIEW_IN_PROGRESS"}
+    if is_empty and not description.get("RoleARN"):
+        return False
+
+    return name.startswith(prefix) and not uses_role(prefix, description)
+
+
+def uses_role(prefix: str, description: Mapping[str, Any]) -> bool:
+    """Return whether a stack has the service role with this prefix, even if that role was deleted."""
+    return bool(description.get("RoleARN", "").endswith(f":role/{format_role_name(prefix)}"))
+
+
+def list_stacks(account: Account) -> tuple[list[Mapping[str, Any]], dict[str, str]]:
+    """Return the descriptions of the stacks in all regions, and the error of each region that cannot be listed."""
+    descriptions = list[Mapping[str, Any]]()
+    errors_by_region = dict[str, str]()
+    for region_description in account.client("ec2").describe_regions()["Regions"]:
+        region = region_description["RegionName"]
+        try:
+            for stack in paginate(account.client("cloudformation", region), "describe_stacks", "Stacks"):
+                descriptions.append({**stack, "Region": region})
+        except (BotoCoreError, ClientError) as error:
+            denials.dismiss(error)
+            errors_by_region[region] = format_aws_error(error)
+
+    return descriptions, errors_by_region
 
 
 def create_or_update_role(
@@ -178,7 +207,7 @@ def delete_role(
     """
     name = format_role_name(prefix)
     role = find_service_role(account, prefix)
-    command = f"{ROLE_COMMAND} --prefix {prefix}" if prefix else ROLE_COMMAND
+    command = format_role_command(prefix)
     if role is None:
         raise CommandError(f"there is no role {name} in this account")
 
@@ -217,11 +246,10 @@ def _depends_on_role(role: ServiceRole, description: Mapping[str, Any]) -> bool:
 def _require_no_added_resources(account: Account, stack_id: str, prefix: str) -> None:
     """Raise CommandError if the role's stack has resources of the user, which its update or deletion would remove."""
     if added := list_undeclared_resources(account, stack_id, _get_template_name(prefix)):
-        option = f" --prefix {prefix}" if prefix else ""
         raise CommandError(
             f"nothing was changed, because this would remove resources of your own from the stack"
             f" {parse_stack_name(stack_id)}: {', '.join(added)}. Change that stack with the tool that has deployed it."
-            f" {ROLE_COMMAND} --template{option} prints the role's template of this release"
+            f" {format_role_command(prefix)} --template prints the role's template of this release"
         )
 
 
@@ -233,28 +261,16 @@ def _find_stacks(
     Return the name and region of each stack, and the error of each region whose stacks cannot be listed. A nested stack
     is omitted if its parent is accepted, too.
     """
-    stacks = list[str]()
-    errors_by_region = dict[str, str]()
-    for description in account.client("ec2").describe_regions()["Regions"]:
-        region = description["RegionName"]
-        wanted = dict[str, Mapping[str, Any]]()
-        try:
-            for stack in paginate(account.client("cloudformation", region), "describe_stacks", "Stacks"):
-                if is_wanted(stack):
-                    wanted[stack["StackId"]] = stack
-        except (BotoCoreError, ClientError) as error:
-            denials.dismiss(error)
-            errors_by_region[region] = format_aws_error(error)
+    descriptions, errors_by_region = list_stacks(account)
+    wanted = {stack["StackId"]: stack for stack in descriptions if is_wanted(stack)}
+    outermost = [stack for stack in wanted.values() if stack.get("ParentId") not in wanted]
 
-        outermost = [stack for stack in wanted.values() if stack.get("ParentId") not in wanted]
-        stacks.extend(_format_stack_location(stack, region) for stack in outermost)
-
-    return stacks, errors_by_region
+    return [format_stack_location(stack) for stack in outermost], errors_by_region
 
 
-def _format_stack_location(description: Mapping[str, Any], region: str) -> str:
+def format_stack_location(description: Mapping[str, Any]) -> str:
     """Return the name and the region of a stack, and its parent if it is nested."""
-    location = f"{description['StackName']} in {region}"
+    location = f"{description['StackName']} in {description['Region']}"
     parent_name = parse_stack_name(description.get("ParentId", ""))
     return f"{location} (nested in {parent_name})" if parent_name else location
 
