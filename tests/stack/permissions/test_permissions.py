@@ -92,6 +92,8 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
         )  # Only after a recovery.
         # These are for SnapshotKeyArn. The provider's also cover the key of the certificates.
         keys = {grant for grant in granted if grant[1] == "key/*" and name != "Provider"}
+        if name == "Inside":  # It encrypts each snapshot with the key that a new stack creates.
+            keys.discard(("kms:GenerateDataKey", "key/*"))
         assert unused == UNUSED_PERMISSIONS.keys() & (granted - lookups) | retries | fencing | keys, name
     assert_wildcards_only_where_unavoidable(roles["Provider"])
     assert_compromised_function_is_denied(roles["Provider"], bucket, instance)
