@@ -141,7 +141,8 @@ def change_with_cli_and_import(
 
     # This makes it a stack of sam, which removes the tags that a deployment does not repeat.
     deploy = world.playground.build_deploy_command("etcd", {"ManagedBy": ""}, world.playground.built_template)
-    world.playground.run_command(*deploy, "--tags", "cost:center=a+b", timeout=600)
+    role_options = first.desk.run_commands(["etcd-resize role 2>/dev/null"]).split()
+    world.playground.run_command(*deploy, *role_options, "--tags", "cost:center=a+b", timeout=600)
     before, machines = world.playground.get_stack_parameters("etcd"), world.fingerprint_machines()
     second.desk.run_commands([generate_command])
     assert "1 imported, 0 added, 1 changed, 0 destroyed" in second.run(apply_command)
