@@ -138,6 +138,23 @@ def test_staging_with_its_own_role_reads_the_snapshot_after_the_bucket_is_named(
     assert "/copied" in run_etcdctl(desk, staging.stack, "get /copied")
 
 
+def test_example_adds_a_member_to_the_cluster_of_the_confined_role(
+    production: World, desk: DocShell, new_world: Callable[[Playground, str], World]
+) -> None:
+    playground = production.playground
+    (example_step,) = read_command_blocks("examples/README.md")["Add one member to another stack"]
+    example, outputs = new_world(playground, "more"), playground.get_outputs(production.stack)
+    names = re.findall(r"<(\w+)>", " ".join(example_step))
+    replacements = {f"<{name}>": outputs[name] for name in names}
+
+    desk.run_commands(example_step, {**replacements, "subnet-0aaaaaaaaaaaaaaaa": playground.subnet_ids[1]})
+    assert production.list_member_names() == ["etcd-1", "more"]
+
+    desk.run_verbatim(["sam delete --config-env example --stack-name more --no-prompts"])
+    assert not example.exists
+    assert "etcd is fine: 1 of 1" in desk.run_verbatim(["etcd-resize status"])
+
+
 def test_container_connects_with_the_files_from_the_secret(production: World, desk: DocShell) -> None:
     """The playground has no ECS, so this test sets the variables as the container definition tells ECS to."""
     if not production.playground.in_vpc_prefix:
