@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from etcd_resize.model.aws.copy_keys import find_copy_bucket_without_key
 from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance.adoption import (
     CLIENT_WINDOW_SECONDS,
@@ -32,7 +33,9 @@ def describe_adoption(stack: Stack, survey: AdoptionSurvey) -> Iterator[str]:
         target = f"s3://{stack.get_output('SnapshotsBucket')}/{stack.cluster_name}/pki/authority"
         yield f"- Copy the certificate authority and its private key from s3://{location} to {target}."
         if copy_bucket := stack.parameters.snapshot_copy_bucket:
-            yield f"  The key is also copied to the bucket {copy_bucket}, where anyone with read access can read it."
+            is_exposed = find_copy_bucket_without_key(stack.parameters)
+            exposure = ", where anyone with read access can read it" if is_exposed else ""
+            yield f"  The key is also copied to the bucket {copy_bucket}{exposure}."
         yield "  The certificates of the clients and of the old members stay valid."
         yield f"Warning: {SHARED_CA_WARNING}"
 

@@ -14,6 +14,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws.queries import list_domain_records, list_private_zones, list_stack_resources, parse_image
 from etcd_resize.errors import InvalidRequest, Problem, Refused
+from etcd_resize.model.aws.copy_keys import find_missing_copy_key_problem
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.replacement import MEMBER_NUMBERS
 from etcd_resize.planning.health.assessment import assess_cluster
@@ -74,6 +75,7 @@ def run_preflight_checks(
         _check_instance_type_in_zones,
         _check_dns_conflicts,
         _check_image_is_parameter,
+        _check_new_copies_have_key,
         kms_keys.check_new_keys,
     )
     shortages = _check_account_limits(account, name, values, before, command_line)
@@ -129,6 +131,14 @@ def _run_checks(
             messages += map(str, run_check(account, name, values, before))
     denials.warn_about_skipped_steps()
     return messages
+
+
+def _check_new_copies_have_key(
+    _account: Account, _name: str, values: StackParameters, before: StackParameters
+) -> Iterator[Problem]:
+    """Yield a problem if the change begins to write copies of the snapshots without a KMS key."""
+    if problem := find_missing_copy_key_problem(before, values):
+        yield problem
 
 
 def _has_any_parameter_changed(values: StackParameters, before: StackParameters, *names: str) -> bool:

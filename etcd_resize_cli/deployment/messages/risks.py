@@ -26,7 +26,6 @@ EFFECTS_OF_EMPTYING = {
     "AlarmTopicArn": "that topic no longer gets the alarms",
     "SnapshotCopyBucket": "the snapshots are no longer copied to another region or account",
     "SnapshotKeyArn": "new snapshots are no longer encrypted with that KMS key",
-    "SnapshotCopyKeyArn": "new copies of the snapshots are no longer encrypted with that KMS key",
     "PermissionsBoundary": "no boundary limits the roles of the stack's functions",
 }
 """What an update turns off if it empties one of the protective parameters that are empty by default."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from etcd_resize.model.aws.copy_keys import COPIES_HELP, find_copy_bucket_without_key
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
@@ -36,6 +37,7 @@ ALARM_REMEDIES: dict[str, tuple[str, tuple[Action, ...]]] = {
 """The remedy and the actions for each alarm whose cause does not appear in the health report."""
 RECENT_SNAPSHOT_SECONDS = 300.0
 """A snapshot younger than this shows that the maintenance function is taking snapshots again."""
+CA_CHANGE_HELP = "docs/guides/tls.md#change-the-certificate-authority"
 AWS_MANAGED_SNS_KEY = "alias/aws/sns"
 """The policy of this key cannot be changed, and does not let CloudWatch use it."""
 
@@ -227,3 +229,18 @@ def check_snapshot_age_limit(parameters: StackParameters) -> Iterator[Finding]:
             "set SnapshotMaxAgeHours to twice the schedule's longest interval, like 48 for a daily one",
             severity=Severity.WARNING,
         )
+
+
+def check_copy_key(parameters: StackParameters) -> Iterator[Finding]:
+    """Report copies of the snapshots that have no KMS key. Only new copies are refused without one."""
+    if not (bucket := find_copy_bucket_without_key(parameters)):
+        return
+
+    exposed = "all data"
+    remedy = f"create a KMS key in that bucket's region, and deploy with its ARN in SnapshotCopyKeyArn ({COPIES_HELP})"
+    if parameters.has_tls:
+        exposed += " and the CA's private key"
+        remedy += f". The existing copies stay readable, so then change the CA ({CA_CHANGE_HELP})"
+
+    text = f"every role that may read the bucket {bucket} gets {exposed}, because the copies have no KMS key"
+    yield Finding("snapshot", text, remedy, severity=Severity.WARNING)

@@ -117,8 +117,8 @@ def validate_snapshot_location(location: str) -> None:
     if os.path.isfile(path):  # noqa: PTH113 - Path.is_file raises an error for a long S3 key.
         raise CommandError(
             f"{location} is a local file, but the snapshot must be in S3. Upload it to one of your buckets in the"
-            " stack's region, and restore it from there:\n"
-            f"  aws s3 cp {format_command(path)} s3://YOUR_BUCKET/snapshot.db"
+            " stack's region, with one of your KMS keys, and restore it from there:\n"
+            f"  aws s3 cp {format_command(path)} s3://YOUR_BUCKET/snapshot.db --sse aws:kms --sse-kms-key-id YOUR_KEY"
         )
     if "/" not in location and snapshot_names.extract_timestamp(location):
         raise CommandError(

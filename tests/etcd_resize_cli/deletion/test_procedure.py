@@ -632,3 +632,14 @@ def test_forced_deletion_terminates_an_instance_that_no_stack_deletes() -> None:
     cluster.account.responses["list_stacks"] = {"StackSummaries": []}
     cluster.run_delete("--without-snapshot")
     assert (cluster.status, cluster.list_remaining_instances()) == ("DELETE_COMPLETE", [])
+
+
+@pytest.mark.parametrize("key", ["", "arn:aws:kms:eu-west-1:123456789012:key/copies"])
+def test_restore_command_keeps_the_copies_only_if_they_have_a_key(key: str) -> None:
+    cluster = DeletableCluster(instances={}, snapshots=[HOURLY])
+    cluster.parameters |= {"SnapshotCopyBucket": "copies", "SnapshotCopyKeyArn": key}
+    cluster.run_delete()
+
+    output = cluster.terminal.stdout
+    assert ("SnapshotCopyBucket=copies" in output.splitlines()[-1]) == bool(key)
+    assert ("The new stack makes no copies" in output) != bool(key)

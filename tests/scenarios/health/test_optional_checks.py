@@ -23,6 +23,7 @@ from etcd_resize.model.probes.load import CpuSample, LiveData
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.services.etcd import FakeGateway
 from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
+from tests.support.fakes.stacks.offsite_copies import COPY_SETTINGS
 
 REASON = "AWS gave no answer"
 REQUIRED_CALLS = {"read_state", "read_settings", "read_pki_object"}
@@ -58,7 +59,7 @@ def raise_error(error: Exception) -> Callable[..., None]:
 
 @pytest.fixture
 def world() -> MonitoredStack:
-    settings = {"Tls": "on", "SnapshotCopyBucket": "copies"}
+    settings = {"Tls": "on", **COPY_SETTINGS}
     return MonitoredStack(settings=settings)
 
 

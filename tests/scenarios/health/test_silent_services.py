@@ -21,6 +21,7 @@ from tests.support.checkout.templates import load_template
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.recovery.recovery_steps import create_stack
 from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
+from tests.support.fakes.stacks.offsite_copies import COPY_SETTINGS
 
 HEALTH_FUNCTION = load_template(ROOT / "watch.yaml")["Resources"]["ClusterHealth"]["Properties"]
 KEY = "arn:aws:kms:us-east-1:000000000000:key/first"
@@ -50,7 +51,7 @@ class SilentServicesStack(MonitoredStack):
     """A stack in which the chosen calls of the health function never return."""
 
     def __init__(self) -> None:
-        super().__init__(settings={"Tls": "on", "SnapshotCopyBucket": "copies", "SnapshotKeyArn": KEY})
+        super().__init__(settings={"Tls": "on", **COPY_SETTINGS, "SnapshotKeyArn": KEY})
         self.silent_calls: set[str] = set()
         self.made_calls: set[str] = set()
 

@@ -24,6 +24,7 @@ from tests.support.fakes.recovery.recovery_steps import (
     run_command,
 )
 from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.stacks.offsite_copies import COPY_SETTINGS
 
 KEY = "arn:aws:kms:us-east-1:000000000000:key/first"
 OUTAGE = Unavailable("cannot call AWS: SlowDown", "try again later")
@@ -319,7 +320,7 @@ def test_give_up_is_not_offered_if_no_snapshot_can_be_read() -> None:
 
 
 def test_copy_of_an_unreadable_snapshot_is_named_before_a_loss() -> None:
-    world = lose_members_and_key(SnapshotCopyBucket="copies")
+    world = lose_members_and_key(**COPY_SETTINGS)
     name = world.bucket.snapshots[-1].rpartition("/")[2]
     assert re.search(
         rf"etcd-resize restore s3://copies/\S+/etcd/snapshots/{name} .*--give-up", read_refusal(repair, world)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -86,9 +87,16 @@ def test_new_stack_can_have_a_key() -> None:
     assert FakeStack(settings={"SnapshotKeyArn": KEY}).deploy(1).ok
 
 
-def test_each_change_of_a_key_says_what_becomes_of_the_existing_objects() -> None:
+def create_stack_with_copies_without_key() -> FakeStack:
+    """Create a stack with one member that writes copies without a KMS key, which release 0.19 has allowed."""
     world = FakeStack(settings={"SnapshotCopyBucket": "copies"})
-    world.resize(1)
+    with patch("etcd_resize.resources.settings.validation.find_missing_copy_key_problem", return_value=None):
+        world.resize(1)
+    return world
+
+
+def test_each_change_of_a_key_says_what_becomes_of_the_existing_objects() -> None:
+    world = create_stack_with_copies_without_key()
     assert "snapshots and logs stay readable" in read_warnings(world, SnapshotKeyArn=KEY)
     assert f"snapshots and logs still need the key {KEY}" in read_warnings(world, SnapshotKeyArn="")
     assert "the CA's private key" in read_warnings(world, SnapshotCopyKeyArn=KEY)
@@ -98,19 +106,33 @@ def test_each_change_of_a_key_says_what_becomes_of_the_existing_objects() -> Non
 
 @pytest.mark.parametrize(
     "earlier",
-    [None, {"SnapshotKeyArn": ""}, {"SnapshotCopyBucket": ""}, {"SnapshotCopyKeyArn": OTHER_KEY}],
-    ids=["new stack", "new key", "new bucket", "removed key of the copies"],
+    [None, {"SnapshotCopyBucket": ""}, {"SnapshotCopyKeyArn": KEY}],
+    ids=["new stack", "new bucket", "removed key"],
 )
-def test_user_is_told_once_that_copies_without_a_key_stay_readable(earlier: dict[str, str] | None) -> None:
-    settings = {"SnapshotKeyArn": KEY, "SnapshotCopyBucket": "copies", "SnapshotCopyKeyArn": ""}
+def test_new_copies_without_a_key_are_refused_before_anything_is_copied(
+    earlier: dict[str, str] | None,
+) -> None:
+    settings = {"SnapshotCopyBucket": "copies", "SnapshotCopyKeyArn": ""}
     world = FakeStack(settings=settings | (earlier or {}))
     if earlier:
         world.resize(1)
-    warnings = read_warnings(world, **settings)
-    assert "every role that may read copies can still read all data" in warnings
-    assert earlier or "existing" not in warnings
-    assert "can still read" not in read_warnings(world, StabilizationSeconds="1")
-    assert "can still read" not in read_warnings(world, SnapshotCopyKeyArn=OTHER_KEY)
+    world.copy_bucket.documents.clear()
+
+    assert "set SnapshotCopyKeyArn" in world.deploy(1, **settings).reason
+    assert not world.copy_bucket.documents
+
+
+def test_existing_copies_without_a_key_block_no_update_and_no_rollback() -> None:
+    world = create_stack_with_copies_without_key()
+    world.resize(2, StabilizationSeconds="1")
+    assert "set SnapshotCopyKeyArn" in world.deploy(2, SnapshotCopyBucket="other").reason
+
+    # CloudFormation sends the earlier settings again if a later resource fails.
+    world.send_settings_event(SnapshotCopyKeyArn=KEY)
+    world.send_settings_event(SnapshotCopyKeyArn="")
+
+    assert (world.stack().settings.copy_bucket, world.stack().settings.copy_key) == ("copies", "")
+    world.resize(1)
 
 
 def test_refused_key_rolls_back_although_the_earlier_key_is_unusable_too(world: SimulatedStack) -> None:
@@ -122,8 +144,7 @@ def test_refused_key_rolls_back_although_the_earlier_key_is_unusable_too(world: 
 
 
 def test_copy_key_that_cannot_work_is_refused_although_the_bucket_stays_the_same() -> None:
-    world = FakeStack(settings={"SnapshotCopyBucket": "copies"})
-    world.resize(1)
+    world = create_stack_with_copies_without_key()
     world.copy_bucket.broken = "the key is disabled"
     assert "the key is disabled" in world.deploy(1, SnapshotCopyKeyArn=KEY).reason
 

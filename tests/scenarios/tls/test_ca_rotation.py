@@ -20,6 +20,7 @@ from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.stacks.cloudformation import get_entry_instance
 from tests.support.fakes.stacks.crashes import CrashableStack, CrashInjector, Killed
+from tests.support.fakes.stacks.offsite_copies import COPY_SETTINGS
 from tests.support.sweep.worlds import situations
 
 ROTATION_STEPS = ("1", "1,2", "2,1", "2")
@@ -132,7 +133,7 @@ def test_revocations_of_a_retired_authority_leave_the_list_until_it_is_trusted_a
 
 def test_new_authority_is_copied_to_another_region_immediately() -> None:
     """If the region is lost before the hourly copy, the clients must still trust the recreated cluster."""
-    world = RotatingCluster(1, SnapshotCopyBucket="copies")
+    world = RotatingCluster(1, **COPY_SETTINGS)
     for authorities in ROTATION_STEPS[1:]:
         world.deploy_authorities(authorities)
         (copied,) = (text for name, text in world.copy_bucket.documents.items() if "authority" in name)

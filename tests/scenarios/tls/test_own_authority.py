@@ -23,6 +23,7 @@ from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.services.bucket import FakeBucket
 from tests.support.fakes.stacks.certificates import YEAR_SECONDS, invoke_action, parse_certificate
+from tests.support.fakes.stacks.offsite_copies import COPY_SETTINGS
 from tests.support.fakes.stacks.stack import FakeStack, get_instance_public_key
 
 NOW = 1_795_000_000.0
@@ -54,7 +55,7 @@ def create_cluster(certificate: str) -> FakeStack:
     document = json.dumps({"certificate": certificate, "key": CA.key}).encode()
     world = FakeStack(
         clock=FakeClock(now=NOW),
-        settings={"Tls": "on", "ExistingTlsBucketKey": "theirs/ca", "SnapshotCopyBucket": "copies"},
+        settings={"Tls": "on", "ExistingTlsBucketKey": "theirs/ca", **COPY_SETTINGS},
         bucket=FakeBucket(key_store={"theirs/ca": document}),
     )
     world.resize(3)

@@ -264,9 +264,7 @@ def test_update_names_the_value_that_it_empties(command: str) -> None:
     assert re.search("Warning: With an empty SnapshotCopyBucket, .* is copies", terminal.stderr)
 
 
-@pytest.mark.parametrize(
-    "name", ["AlarmEmail", "AlarmTopicArn", "SnapshotCopyBucket", "SnapshotKeyArn", "SnapshotCopyKeyArn"]
-)
+@pytest.mark.parametrize("name", ["AlarmEmail", "AlarmTopicArn", "SnapshotCopyBucket", "SnapshotKeyArn"])
 @pytest.mark.parametrize(("old", "new", "warns"), [("a", "", True), ("", "", False), ("a", "b", False)])
 def test_only_the_update_that_empties_a_value_is_warned_of(
     name: str, old: str, new: str, *, warns: bool
@@ -284,3 +282,23 @@ def test_each_parameter_that_can_be_empty_says_what_that_means_and_warns_unless_
             warnings = [*describe_empty_values(StackParameters(), StackParameters({name: ""}))]
             assert bool(warnings) == bool(declaration["Default"]), name
             assert "empty" in declaration["Description"] or name in UNUSED_OR_SET_BY_THE_STACK, name
+
+
+def test_copies_without_a_key_are_reported_until_they_have_one_and_block_no_update() -> None:
+    account = create_account(SnapshotCopyBucket="copies", Tls="on")
+    terminal = account.run("etcd-resize status --json")
+    (warning,) = json.loads(terminal.stdout)["warnings"]
+    assert terminal.exit_status == 0
+    assert re.search(
+        "bucket copies gets all data and the CA's private key.*SnapshotCopyKeyArn.*change the CA", warning
+    )
+
+    assert account.run("etcd-resize deploy StabilizationSeconds=1").exit_status == 0
+
+    refusal = account.run("etcd-resize deploy SnapshotCopyBucket=other")
+    assert refusal.exit_status == 1
+    assert "set SnapshotCopyKeyArn" in refusal.stderr
+
+    key = "arn:aws:kms:eu-west-1:123456789012:key/copies"
+    assert account.run(f"etcd-resize deploy SnapshotCopyKeyArn={key}").exit_status == 0
+    assert account.run("etcd-resize status").stdout.startswith("etcd is fine")
