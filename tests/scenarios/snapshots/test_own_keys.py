@@ -89,9 +89,9 @@ def test_new_stack_can_have_a_key() -> None:
 
 def create_stack_with_copies_without_key() -> FakeStack:
     """Create a stack with one member that writes copies without a KMS key, which release 0.19 has allowed."""
-    world = FakeStack(settings={"SnapshotCopyBucket": "copies"})
     with patch("etcd_resize.resources.settings.validation.find_missing_copy_key_problem", return_value=None):
-        world.resize(1)
+        world = FakeStack(settings={"SnapshotCopyBucket": "copies"})
+    world.resize(1)
     return world
 
 
@@ -104,21 +104,20 @@ def test_each_change_of_a_key_says_what_becomes_of_the_existing_objects() -> Non
     assert "existing" not in read_warnings(world, StabilizationSeconds="1")
 
 
-@pytest.mark.parametrize(
-    "earlier",
-    [None, {"SnapshotCopyBucket": ""}, {"SnapshotCopyKeyArn": KEY}],
-    ids=["new stack", "new bucket", "removed key"],
-)
-def test_new_copies_without_a_key_are_refused_before_anything_is_copied(
-    earlier: dict[str, str] | None,
-) -> None:
-    settings = {"SnapshotCopyBucket": "copies", "SnapshotCopyKeyArn": ""}
-    world = FakeStack(settings=settings | (earlier or {}))
-    if earlier:
-        world.resize(1)
+def test_new_stack_with_copies_needs_their_key() -> None:
+    with pytest.raises(Refused, match="set SnapshotCopyKeyArn"):
+        FakeStack(settings={"SnapshotCopyBucket": "copies"})
+
+
+@pytest.mark.parametrize("earlier", [{}, {"SnapshotCopyBucket": "copies", "SnapshotCopyKeyArn": KEY}])
+def test_update_that_begins_copies_without_a_key_is_refused(earlier: dict[str, str]) -> None:
+    world = FakeStack(settings=earlier)
+    world.resize(1)
     world.copy_bucket.documents.clear()
 
-    assert "set SnapshotCopyKeyArn" in world.deploy(1, **settings).reason
+    assert (
+        "set SnapshotCopyKeyArn" in world.deploy(1, SnapshotCopyBucket="copies", SnapshotCopyKeyArn="").reason
+    )
     assert not world.copy_bucket.documents
 
 
@@ -127,9 +126,9 @@ def test_existing_copies_without_a_key_block_no_update_and_no_rollback() -> None
     world.resize(2, StabilizationSeconds="1")
     assert "set SnapshotCopyKeyArn" in world.deploy(2, SnapshotCopyBucket="other").reason
 
-    # CloudFormation sends the earlier settings again if a later resource fails.
+    settings_without_key = dict(world.settings)
     world.send_settings_event(SnapshotCopyKeyArn=KEY)
-    world.send_settings_event(SnapshotCopyKeyArn="")
+    world.roll_back_settings(settings_without_key)
 
     assert (world.stack().settings.copy_bucket, world.stack().settings.copy_key) == ("copies", "")
     world.resize(1)

@@ -29,6 +29,7 @@ from tests.support.processes.installers import (
     run_installer_cluster,
     write_revocation_list,
 )
+from tests.support.stacks.kms_keys import create_key
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
@@ -91,7 +92,8 @@ def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_c
         parameters = old.prepare_join_parameters(playground)
         write_revocation_list(desk.folder, "client")
         desk.run_commands(
-            import_crl_commands, {"my-bucket/authority.json": parameters["ExistingTlsBucketKey"]}
+            [f"key={create_key(playground)}", *import_crl_commands],
+            {"my-bucket/authority.json": parameters["ExistingTlsBucketKey"]},
         )
         deploy = f"etcd-resize deploy {format_parameters(world, **parameters)}"
         assert "HeartbeatMilliseconds=250" in desk.run_commands([f"{deploy} --dry-run"])

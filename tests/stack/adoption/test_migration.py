@@ -260,7 +260,7 @@ def test_members_of_another_stack_are_not_adopted(
 def test_cluster_on_the_users_ca_moves_out_and_survives_the_deletion(
     world: World, shell: DocShell, cleanup: ExitStack, tmp_path: Path
 ) -> None:
-    ((_, *own_ca_commands),) = read_command_blocks("docs/guides/tls.md")["Use your own CA"]
+    ((_, _, *own_ca_commands),) = read_command_blocks("docs/guides/tls.md")["Use your own CA"]
     (get_ca_commands, issue_commands, add_commands, start_command, promote_commands, leave_commands) = (
         read_command_blocks("docs/guides/migrating.md")["Move a cluster out of a stack"]
     )

@@ -158,7 +158,10 @@ def test_node_example_retries_a_write_after_all_its_endpoints_have_failed(
     command = build_node_client(tmp_path, NODE.replace(DOCUMENTED_BUNDLE_FOLDER, bundle) + end_fault_soon)
     world = new_world(playground, "etcd")  # The page uses this stack name.
     world.resize(1)
-    DocShell(world, tmp_path).run_commands([playground.get_outputs("etcd")["ClientBundleCommand"]])
+    DocShell(world, tmp_path).run_commands(
+        ["umask 022", playground.get_outputs("etcd")["ClientBundleCommand"]]
+    )
+    assert (tmp_path / "etcd-client" / "client-key.pem").stat().st_mode & 0o777 == 0o600
     client = ClientProgram(tmp_path / "node.log", [*playground.in_vpc_prefix, *command])
     with ExitStack() as cleanup, world.inject_fault(fault_file.name, "on"):
         cleanup.callback(client.tear_down)

@@ -423,8 +423,14 @@ def test_last_command_shows_the_refusal_for_an_unreadable_snapshot_and_its_copy_
     ((*create_bucket, _, _),) = read_command_blocks("docs/guides/snapshots.md")[
         "Copy snapshots to another region"
     ]
-    shell.run_commands(create_bucket, {"my-copies": "unread-copies"})
-    world.resize(1, SnapshotKeyArn=key, SnapshotCopyBucket="unread-copies", ProtectMachines="false")
+    copy_key = shell.run_commands([*create_bucket, 'echo "$key"'], {"my-copies": "unread-copies"}).split()[-1]
+    world.resize(
+        1,
+        SnapshotKeyArn=key,
+        SnapshotCopyBucket="unread-copies",
+        SnapshotCopyKeyArn=copy_key,
+        ProtectMachines="false",
+    )
     put_key(world, b"kept")
     shell.run_commands(["etcd-resize snapshot"])
     playground.client("kms").disable_key(KeyId=key)

@@ -66,6 +66,7 @@ SECTIONS_TESTED_ELSEWHERE = {
     "Copy snapshots to another region",
     "Encrypt the snapshots with your own key",
     "Restrict who can read the copies",
+    "A bucket in another account",
 }
 """The sections whose commands other test modules run."""
 STOP_SECTION, PARK_SECTION, CHANGES_SECTION = (

@@ -149,16 +149,16 @@ def test_stack_of_sam_is_copied_and_recovered_in_another_region(
     ]
     lost, bucket = new_world(playground, f"{PREFIX}-test"), {"my-copies": "kept-copies"}
     administrator, operator = set_up_role(lost, tmp_path, "CopyBuckets=kept-copies")
-    administrator.run_commands(
-        [*create_bucket_commands, *bucket_policy_commands],
+    copy_key = administrator.run_commands(
+        [*create_bucket_commands, *bucket_policy_commands, 'echo "$key"'],
         {**bucket, "123456789012": "000000000000", "role/etcd*": f"role/{PREFIX}*"},
-    )
+    ).split()[-1]
     # The shell's samconfig.toml names a template whose code is already in another bucket.
     unpackaged = (
         f"--template-file {playground.directory}/build/template.yaml --config-file $PWD/samconfig.toml"
     )
     administrator.deploy(
-        [f"{sam_command} SnapshotCopyBucket=kept-copies {unpackaged}"],
+        [f"{sam_command} SnapshotCopyBucket=kept-copies SnapshotCopyKeyArn={copy_key} {unpackaged}"],
         {"orders-test": lost.stack, "--prefix orders)": f"--prefix {PREFIX})"},
     )
     assert_stack_has_its_own_role_and_uploads(lost)

@@ -228,15 +228,14 @@ def test_whole_life_with_keys_under_a_service_role(
         pages["Copy snapshots to another region"],
         pages["Restrict who can read the copies"],
     )
-    create_copy_key = "\n".join(read_key_commands()[:-2]).replace("000000000000", OTHER_ACCOUNT, 1)
+    (set_key_policy,) = pages["A bucket in another account"]
     copy_key = administrator.run_commands(
         [
             f"export AWS_ACCESS_KEY_ID={OTHER_ACCOUNT} AWS_REGION=eu-west-1 AWS_DEFAULT_REGION=eu-west-1",
-            *(*create_bucket, *set_policy, create_copy_key, 'echo "$key"'),
+            *(*create_bucket, *set_policy, *set_key_policy, 'echo "$key"'),
         ],
         {
             "my-copies": bucket,
-            "alias/etcd-snapshots": f"alias/{bucket}",
             "123456789012": "000000000000",
             "role/on-call": f"role/{role}",
             "role/etcd*": f"role/{name}*",

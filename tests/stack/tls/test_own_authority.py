@@ -38,8 +38,8 @@ def release(playground: Playground, tmp_path_factory: pytest.TempPathFactory) ->
 
 
 def upload_ca(shell: DocShell, world: World, save_command: str) -> None:
-    ((upload_command, _),) = read_command_blocks("docs/guides/tls.md")["Use your own CA"]
-    commands = [CREATE_CA, save_command, "aws s3 mb s3://my-bucket", upload_command]
+    ((*upload_commands, _),) = read_command_blocks("docs/guides/tls.md")["Use your own CA"]
+    commands = [CREATE_CA, save_command, "aws s3 mb s3://my-bucket", *upload_commands]
     shell.run_commands(commands, {"my-bucket": world.stack})
 
 
@@ -103,6 +103,6 @@ def test_new_cluster_publishes_no_key(playground: Playground, new_world: NewWorl
     world = new_world(playground, "combined")
     shell = DocShell(world, tmp_path)
     upload_ca(shell, world, SAVE_WITH_KEY)
-    ((_, deploy_command),) = read_command_blocks("docs/guides/tls.md")["Use your own CA"]
+    ((*_, deploy_command),) = read_command_blocks("docs/guides/tls.md")["Use your own CA"]
     shell.deploy([f"{deploy_command} ClusterName=combined ClusterSize=1 …"], {"my-bucket": world.stack})
     assert search_bucket(shell, world) == [("clean", "client"), ("clean", "userdata")]

@@ -43,6 +43,6 @@ def describe_omitted_copies(parameters: Mapping[str, object]) -> str:
     if not (bucket := find_copy_bucket_without_key(parameters)):
         return ""
     return (
-        f"The new stack makes no copies, because they need a KMS key. To keep them, add {COPY_BUCKET_PARAMETER}={bucket}"
-        f" and {COPY_KEY_PARAMETER} to the command"
+        f"The new stack makes no copies, because they need a KMS key. To keep them, add"
+        f" {COPY_BUCKET_PARAMETER}={bucket} and {COPY_KEY_PARAMETER} to the command"
     )

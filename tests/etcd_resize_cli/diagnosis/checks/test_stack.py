@@ -285,7 +285,14 @@ def test_each_parameter_that_can_be_empty_says_what_that_means_and_warns_unless_
 
 
 def test_copies_without_a_key_are_reported_until_they_have_one_and_block_no_update() -> None:
-    account = create_account(SnapshotCopyBucket="copies", Tls="on")
+    required = {
+        "ImageId": "/etcd/image",
+        "InstanceType": "t4g.small",
+        "SubnetIds": "subnet-a",
+        "VolumeSize": "20",
+        "VpcId": "vpc-1",
+    }
+    account = create_account(SnapshotCopyBucket="copies", Tls="on", **required)
     terminal = account.run("etcd-resize status --json")
     (warning,) = json.loads(terminal.stdout)["warnings"]
     assert terminal.exit_status == 0
