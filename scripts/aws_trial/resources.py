@@ -6,6 +6,7 @@ are shared by all clusters, so they also stay if another cluster may have starte
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -18,6 +19,7 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
 from playground.client.account import PlaygroundError, delete_bucket
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from scripts.aws_trial.account import TrialAccount
 from scripts.aws_trial.observations import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, Event
 
@@ -43,6 +45,9 @@ STACK_NAMES = (
 )
 """The stacks of the trial, in the order of their deletion. Those that cost money come first."""
 BUCKET_RESOURCE_TYPE = "AWS::S3::Bucket"
+KEY_RESOURCE_TYPE = "AWS::KMS::Key"
+KEY_DELETION_DAYS = 7
+"""The shortest time after which KMS deletes a key."""
 NOT_FOUND_CODE_PATTERN = re.compile("404|NoSuch|NotFound")
 
 
@@ -114,13 +119,20 @@ class TrialResources:
             with self._continue_after_error(f"the stack {name}"):
                 self._delete_stack(name)
         resources = set[tuple[str, str]]()
+        snapshot_keys = set[str]()
         with self._continue_after_error("the resources that the stacks retain"):
             events = self.collect_events(*STACK_NAMES)
             resources = {(event.resource_type, event.physical_id) for event in events if event.physical_id}
+            snapshot_keys = {event.physical_id for event in events if event.logical_id == "SnapshotKey"} - {
+                ""
+            }
         retained_buckets = [name for kind, name in resources if kind == BUCKET_RESOURCE_TYPE]
         for bucket in (self.copy_bucket, self.bucket, *retained_buckets, self._upload_bucket):
             with self._continue_after_error(f"the bucket {bucket}"):
                 self._delete_bucket(bucket)
+        for key in sorted(snapshot_keys):
+            with self._continue_after_error(f"the KMS key {key}"):
+                self._delete_snapshot_key(key, retained_buckets)
         if self._owns_parameter:
             ssm = self._account.client("ssm")
             with (
@@ -183,6 +195,34 @@ class TrialResources:
         else:
             delete_bucket(self._account.client("s3"), name)
 
+    def _delete_snapshot_key(self, key: str, buckets: list[str]) -> None:
+        """Schedule the deletion of a key that the cluster's stack has retained, unless one of the buckets remains."""
+        if not self._exists(KEY_RESOURCE_TYPE, key):
+            return
+        if any(self._exists(BUCKET_RESOURCE_TYPE, bucket) for bucket in buckets):
+            return
+
+        # The key's policy allows no deletion.
+        kms = self._account.client("kms")
+        policy = json.loads(kms.get_key_policy(KeyId=key, PolicyName="default")["Policy"])
+        for statement in policy["Statement"]:
+            if statement["Sid"] == "TheAccountAdministersIt":
+                statement["Action"].append("kms:ScheduleKeyDeletion")
+        kms.put_key_policy(KeyId=key, PolicyName="default", Policy=json.dumps(policy))
+
+        def try_to_schedule_deletion() -> bool:
+            try:
+                kms.schedule_key_deletion(KeyId=key, PendingWindowInDays=KEY_DELETION_DAYS)
+            except ClientError as error:
+                if get_error_code(error) != "AccessDeniedException":
+                    raise
+                return False
+            return True
+
+        wait_until(
+            try_to_schedule_deletion, "the key's new policy applies", interval=SLOW_POLL_INTERVAL_SECONDS
+        )
+
     def _list_cluster_deployments(self) -> set[tuple[str, object]]:
         """Return the ID and the time of the last update of each stack in the region that may be a cluster."""
         return {
@@ -243,7 +283,7 @@ class TrialResources:
             "AWS::Lambda::LayerVersion": lambda physical_id: bool(
                 functions.get_layer_version_by_arn(Arn=physical_id)
             ),
-            "AWS::KMS::Key": lambda physical_id: (
+            KEY_RESOURCE_TYPE: lambda physical_id: (
                 kms.describe_key(KeyId=physical_id)["KeyMetadata"]["KeyState"] != "PendingDeletion"
             ),
         }
