@@ -91,6 +91,16 @@ def read_keys_and_values(world: World) -> dict[bytes, bytes]:
         return dict(connections.read(world.endpoints[-1], b"k", b"l", 5))
 
 
+def list_objects_with_snapshot_key(world: World) -> list[str]:
+    """Store an object with the bucket's default encryption, and return all but the certificates that have a KMS key."""
+    s3, bucket = world.playground.client("s3"), world.playground.get_outputs(world.stack)["SnapshotsBucket"]
+    s3.put_object(Bucket=bucket, Key="default-encryption")
+
+    names = [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket)["Contents"]]
+    names = [name for name in names if not re.search("/(pki|client)/", name)]
+    return [name for name in names if "SSEKMSKeyId" in s3.head_object(Bucket=bucket, Key=name)]
+
+
 def attempt_refused_update(world: World) -> str:
     """Deploy this release with sam, assert that the update changes no instance and no key, and return its reason."""
     before = world.fingerprint_machines(), world.describe_members_by_id(), read_keys_and_values(world)
@@ -104,6 +114,7 @@ def attempt_refused_update(world: World) -> str:
         world.describe_members_by_id(),
         read_keys_and_values(world),
     ) == before
+    assert list_objects_with_snapshot_key(world) == [], "old functions may be unable to decrypt them"
     return deployment.reason
 
 

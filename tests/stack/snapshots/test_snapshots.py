@@ -57,8 +57,8 @@ def assert_snapshot_check_compares_data(playground: Playground, bucket: str, key
     response = playground.invoke_function("snaps", check)
     role = Role.from_stack(playground, "snaps", "Check")
     unused = {grant.action for grant in role.find_unused_grants(playground)}
-    # The first is for SnapshotKeyArn, and Lambda uses the others to write the log.
-    assert unused == {"kms:Decrypt", "logs:CreateLogStream", "logs:PutLogEvents"}
+    # Lambda uses these to write the log.
+    assert unused == {"logs:CreateLogStream", "logs:PutLogEvents"}
     assert response["Checked"] == f"s3://{bucket}/{key}"
     report = playground.invoke_function("snaps", "Watch/ClusterHealth")
     assert report["snapshot_checked"]["keys"] == int(response["Keys"]) >= 1
