@@ -268,6 +268,7 @@ UNCHECKED_ASSUMPTIONS = (
     "Whether the VPC's resolver forgets a missing name within the SOA record's TTL: resolve one during a growth.",
     "Whether IAM denies the role for a prefix what its policies deny: restore a foreign snapshot with sam.",
     "Whether a copy works with a KMS key of another account: set SnapshotCopyKeyArn, and take a snapshot.",
+    "How long S3 takes to verify the saved data with a KMS key: restore 1 GB with the default key, and with off.",
     "The cost: check the bill after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes, and terminate an instance.",
     "Whether the stack restarts a dead member within six minutes: set RestartMembers=on, and stop an instance.",
