@@ -39,8 +39,8 @@ def test_corner_cases_come_last(page: Path) -> None:
     assert CORNER_CASES_HEADING not in headings[:-1]
 
 
-def test_only_the_runbook_mentions_earlier_releases() -> None:
+def test_no_page_mentions_earlier_releases() -> None:
     mentions = [
         page.stem for page in ALL_PAGES if EARLIER_RELEASE_PATTERN.search(page.read_text(encoding="utf-8"))
     ]
-    assert mentions == ["README"]
+    assert mentions == []

@@ -18,6 +18,7 @@ from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.load.connections import Connections
 from playground.load.world import World
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.releases import BuiltRelease, build_release
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
@@ -147,6 +148,9 @@ def test_old_stack_is_refused_and_keeps_its_keys_on_the_way_over_the_bridge(
     run_in_clone(install_command, home)
     bridge_command = f"{BRIDGE_COMMAND_PATTERN.findall(refusal)[0]} --stack {name}"
     set_home = f"HOME={shlex.quote(str(home))}"
+    install_lines, help_lines = read_command_blocks("docs/guides/upgrading.md")["Releases before 0.19"]
+    assert [*install_lines] == [install_command]
+    assert "Before the update" in shell.run_verbatim([set_home, *help_lines])
     shell.run_verbatim([set_home, f"{bridge_command} deploy"], answers=f"{name}\n")
     assert (world.fingerprint_machines(), read_keys_and_values(world)) == (machines, keys)
 

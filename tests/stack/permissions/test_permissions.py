@@ -22,12 +22,9 @@ UNUSED_PERMISSIONS = {
     ("logs:PutLogEvents", ""): "the same",
     ("s3:AbortMultipartUpload", "/*/snapshots/*"): "only when an upload of more than 8 MiB breaks off",
     ("s3:AbortMultipartUpload", "/may/snapshots/*"): "the same",
-    ("s3:GetObject", "/*/restore/*"): ONLY_FOR_RECOVERY,
-    ("s3:PutObject", "/*/restore/*"): ONLY_FOR_RECOVERY,
     ("s3:AbortMultipartUpload", "/*/restore/*"): ONLY_FOR_RECOVERY,
     ("s3:GetObject", "/*/snapshots/*"): ONLY_FOR_RECOVERY,
     ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
-    ("s3:PutObject", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
     ("s3:PutObject", "/_logs/requested/*"): "only for etcd-resize logs, in a presigned URL",
     ("s3:PutObject", "/_logs/saved/*"): "only when an unhealthy member leaves, in a presigned URL",
     ("s3:PutObject", "/may/stacks/may/dns.json"): ONLY_AFTER_DNS_FAILURE,
@@ -77,6 +74,7 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
     world.resize(1)
     assert [denial for role in roles.values() for denial in read_denials(playground, role.name)] == []
     world.delete()
+    differences = {}
     for name, role in roles.items():
         unused = {
             (grant.action, _get_grant_scope(grant, bucket)) for grant in role.find_unused_grants(playground)
@@ -94,7 +92,9 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
         keys = {grant for grant in granted if grant[1] == "key/*" and name != "Provider"}
         if name == "Inside":  # It encrypts each snapshot with the key that a new stack creates.
             keys.discard(("kms:GenerateDataKey", "key/*"))
-        assert unused == UNUSED_PERMISSIONS.keys() & (granted - lookups) | retries | fencing | keys, name
+        expected = UNUSED_PERMISSIONS.keys() & (granted - lookups) | retries | fencing | keys
+        differences[name] = unused ^ expected
+    assert {name: grants for name, grants in differences.items() if grants} == {}
     assert_wildcards_only_where_unavoidable(roles["Provider"])
     assert_compromised_function_is_denied(roles["Provider"], bucket, instance)
 
