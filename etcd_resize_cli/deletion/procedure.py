@@ -28,7 +28,7 @@ from etcd_resize_cli.cloud.cloudformation.retained_resources import build_retain
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.cloud.ec2 import instance_power
-from etcd_resize_cli.cloud.iam.roles import ROLE_COMMAND, ROLE_NAME
+from etcd_resize_cli.cloud.iam.roles import ROLE_COMMAND, choose_role_prefix, format_role_name
 from etcd_resize_cli.cloud.resource_inventory import list_resources
 from etcd_resize_cli.cloud.s3.stored_state import open_state_store
 from etcd_resize_cli.cloud.session import denials
@@ -105,10 +105,18 @@ def delete_cluster(
         saved_data.describe_how_to_restore_later(stack, options, has_survivors=has_survivors),
     ):
         deletion.delete_stack()
-    # With --stack, the advised command could select a role with a prefix instead.
-    if global_options.stack is None and stack.options.get("RoleARN", "").endswith(f":role/{ROLE_NAME}"):
+    if global_options.stack is None and _is_role_selected_by_name(account, stack):
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
     saved_data.print_restore_command(account, stack, options, has_survivors=has_survivors)
+
+
+def _is_role_selected_by_name(account: Account, stack: Stack) -> bool:
+    """Return whether ``etcd-resize role`` selects the role of a deleted stack, and not another one."""
+    if role_arn := stack.options.get("RoleARN"):
+        with denials.skip_on_error("look up the service role", warn_if_denied=False):
+            prefix = choose_role_prefix(account, stack.name, None)
+            return bool(role_arn.endswith(f":role/{format_role_name(prefix)}"))
+    return False
 
 
 class _Deletion:

@@ -184,4 +184,7 @@ def _build_missing_role_error(account: Account, name: str) -> CommandError:
     """Return the error for a new stack that no role serves. It advises a new role only if there is no other."""
     if prefixes := roles.try_list_role_prefixes(account):
         return PrefixRequired(name, prefixes)
-    return CommandError(f"no service role serves the stack {name}. {roles.advise_role_for_new_stack(name)}")
+    return CommandError(
+        f"no service role serves the stack {name}. To use a role with a prefix, add --config-env, and --stack with a"
+        f" name that has the prefix. {roles.advise_role_for_new_stack(name)}"
+    )

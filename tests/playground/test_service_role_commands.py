@@ -45,12 +45,13 @@ def test_role_for_a_prefix_is_created_refused_if_it_overlaps_and_deleted(
         "Next: etcd-resize samconfig --save --config-env orders-etcd --stack orders-etcd\n"
     )
     assert "are not moved to it: orders-api in us-east-1" in printed
-    assert "default service role" not in printed
+    assert "whole-account role" not in printed
+    run("etcd-resize role --whole-account")
     assert run("etcd-resize role --stack orders-api") == f"--role-arn {ROLE_ARN}\n", (
         "an existing stack does not move"
     )
     printed = run("etcd-resize role --stack orders-new Buckets=imports 2>&1")
-    assert "Warning: the default service role etcd-resize exists" in printed
+    assert "Warning: the whole-account role etcd-resize exists" in printed
     assert "overlaps orders" in run(f"! {create}-eu 2>&1")
     run("\n".join(policy_commands))
     assert 'role/etcd-resize"' in (tmp_path / "on-call.json").read_text(encoding="utf-8")
@@ -64,15 +65,38 @@ def test_role_for_a_prefix_is_created_refused_if_it_overlaps_and_deleted(
     cloudformation.delete_stack(StackName="orders-api")
 
 
-def test_one_command_creates_the_role_and_updates_it(playground: Playground, tmp_path: Path) -> None:
-    ((create_command,), administrator_commands) = read_command_blocks("docs/reference/security.md")[
-        "The service role"
-    ]
+def test_default_role_is_confined_and_a_foreign_stack_blocks_only_its_creation(
+    playground: Playground, tmp_path: Path
+) -> None:
+    def run(command: str) -> str:
+        return run_shell_command(playground, tmp_path, command)
+
+    blocks = read_command_blocks("docs/reference/security.md")
+    ((create,), administrator_commands) = blocks["The service role"]
+    cloudformation = playground.client("cloudformation")
+
+    run("\n".join(administrator_commands))
+    cloudformation.create_stack(StackName="etcd-backup", TemplateBody=DEPENDENT_STACK_TEMPLATE)
+    assert run(f"{create} Buckets=imports").startswith(f"--role-arn {ROLE_ARN}-etcd ")
+    assert playground.get_stack_parameters(f"{ROLE_STACK_NAME}-etcd")["Buckets"] == "imports"
+    run(f"{create} --delete")
+
+    refusal = run(f"! {create} 2>&1")
+    assert "etcd-backup in us-east-1" in refusal
+    assert playground.get_stack_status(f"{ROLE_STACK_NAME}-etcd") == ""
+
+    advised = refusal.splitlines()[-1]
+    assert run(advised).startswith(f"--role-arn {ROLE_ARN}-my-etcd ")
+    run(f"{advised} --delete")
+    cloudformation.delete_stack(StackName="etcd-backup")
+
+
+def test_whole_account_role_is_created_on_request_and_updated_without_the_option(
+    playground: Playground, tmp_path: Path
+) -> None:
+    ((create_command,),) = read_command_blocks("docs/reference/security.md")["The whole-account role"]
     inline_role_commands = read_commands_inline("docs/reference/security.md", "etcd-resize role")
     (delete,) = read_commands_inline("docs/reference/security.md", "etcd-resize role --delete")
-    run_shell_command(playground, tmp_path, "\n".join(administrator_commands))
-    assert run_shell_command(playground, tmp_path, create_command) == f"--role-arn {ROLE_ARN}\n"
-    run_shell_command(playground, tmp_path, delete)
     assert run_shell_command(playground, tmp_path, create_command) == f"--role-arn {ROLE_ARN}\n"
     described = playground.describe_stack(ROLE_STACK_NAME) or {}
     assert described["EnableTerminationProtection"], "clusters need the role until their deletion"
@@ -88,7 +112,7 @@ def test_one_command_creates_the_role_and_updates_it(playground: Playground, tmp
         "the second update keeps what the first one has set"
     )
     # The role is global, but its stack is regional.
-    run_shell_command(playground, tmp_path, f"{create_command} --region eu-west-1")
+    run_shell_command(playground, tmp_path, "etcd-resize role --region eu-west-1")
     assert playground.get_stack_status(ROLE_STACK_NAME) == "UPDATE_COMPLETE"
     cloudformation = playground.client("cloudformation")
     cloudformation.create_stack(StackName="user", TemplateBody=DEPENDENT_STACK_TEMPLATE, RoleARN=ROLE_ARN)

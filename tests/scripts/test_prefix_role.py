@@ -279,7 +279,7 @@ def test_security_page_discloses_everything_that_iam_cannot_restrict() -> None:
     assert UNRESTRICTED_ACTIONS.keys() <= {*re.findall(r"(?m)^\| (.+?) \|", section)}
 
 
-def test_the_same_requests_get_through_the_default_role() -> None:
+def test_the_same_requests_get_through_the_whole_account_role() -> None:
     """Prove that the foreign resources are ones that a wider policy reaches."""
     evaluator = resolve_template("role.yaml", {"Boundary": BOUNDARY})
     statements = [
@@ -319,6 +319,41 @@ def test_role_creates_roles_only_with_its_own_boundary(boundary: str | None) -> 
         assert is_allowed(statements, action, role, {"iam:PermissionsBoundary": BOUNDARY})
         assert not is_allowed(statements, action, role, {"iam:PermissionsBoundary": boundary})
     assert not is_allowed(statements, "iam:DeleteRolePermissionsBoundary", role)
+
+
+@pytest.mark.parametrize("document", ["inline", "Cluster", "Functions", "Boundary", *GRANTS_BY_POLICY])
+def test_default_prefix_cannot_change_the_stacks_of_the_roles(document: str) -> None:
+    statements = build_documents("etcd")[document]
+    assert fits_into_managed_policy({"Version": "2012-10-17", "Statement": statements})
+
+    for suffix in ("", "-etcd", "-orders"):
+        arn = f"arn:aws:cloudformation:{HERE}:stack/etcd-resize-role{suffix}/1"
+        allowed = {action for action in list_actions_on(arn) if is_allowed(statements, action, arn)}
+        assert all(re.match(r"cloudformation:(describe|get|list)", action) for action in allowed), allowed
+
+
+def test_role_tags_a_new_key_but_no_key_with_an_alias_or_another_prefix() -> None:
+    statements, request = get_statements("role"), {"aws:RequestTag/etcd-resize:prefix": "orders"}
+    assert is_allowed(statements, "kms:TagResource", "*", request)
+    assert is_allowed(statements, "kms:TagResource", KEY, request), "KMS demands the permission on all keys"
+
+    for context in (
+        {"aws:RequestTag/etcd-resize:prefix": "billing"},
+        {**request, "aws:ResourceTag/etcd-resize:prefix": "billing"},
+        {**request, "kms:ResourceAliases": ["alias/billing"]},
+    ):
+        assert not is_allowed(statements, "kms:TagResource", KEY, context)
+
+
+@pytest.mark.parametrize("principal", PRINCIPALS)
+def test_tag_of_the_prefix_allows_no_use_of_a_key(principal: str) -> None:
+    statements, tag = get_statements(principal), {"aws:ResourceTag/etcd-resize:prefix": "orders"}
+    gained = {
+        action
+        for action in list_actions_on(KEY)
+        if is_allowed(statements, action, KEY, tag) and not is_allowed(statements, action, KEY)
+    }
+    assert gained == ({"kms:cancelkeydeletion", "kms:enablekey"} if principal == "on-call" else set())
 
 
 def test_role_tags_an_instance_only_at_its_launch_or_if_it_is_its_own() -> None:

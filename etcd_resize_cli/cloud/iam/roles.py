@@ -31,7 +31,7 @@ BOUNDARY_PARAMETER = "PermissionsBoundary"
 """The cluster stack's parameter for the permissions boundary. The service role creates only roles with its boundary."""
 ROLE_COMMAND = "etcd-resize role"
 """The command that updates the role of the stack that ``--stack`` names. Each advised command gets that option."""
-CREATE_DEFAULT_ROLE_ADVICE = f"To create one, run {ROLE_COMMAND}"
+CREATE_DEFAULT_ROLE_ADVICE = f"To create a role, run {ROLE_COMMAND}"
 WHOLE_ACCOUNT_OPTION = "--whole-account"
 WHOLE_ACCOUNT_ROLE = "the whole-account role, which reaches other workloads' secrets and buckets"
 """The words with which all advice names the role without a prefix."""
@@ -187,7 +187,7 @@ def advise_role_for_new_stack(name: str) -> str:
     if has_default_prefix(name):
         return CREATE_DEFAULT_ROLE_ADVICE
     if prefixes := list_possible_prefixes(name):
-        return f"To create one, run {format_role_command(prefixes[0])}"
+        return f"To create a role, run {format_role_command(prefixes[0])}"
     return f"Its name allows no prefix. To create {WHOLE_ACCOUNT_ROLE}, run {format_role_command('')}"
 
 

@@ -110,7 +110,13 @@ AWS_ERROR_ADVICE = (
         deletion_step="To finish a failed deletion, run `etcd-resize delete`.",
     ),
     Advice(
-        ("role/etcd-resize…is invalid or cannot be assumed",),
+        ("role/etcd-resize is invalid or cannot be assumed",),
+        "The stack's service role was deleted. `etcd-resize role --whole-account` creates it again. That role reaches"
+        " other workloads' secrets and buckets, but the stack cannot move to another.",
+        command="etcd-resize role --whole-account",
+    ),
+    Advice(
+        ("role/etcd-resize-…is invalid or cannot be assumed",),
         "The stack's service role was deleted. `etcd-resize role` creates it again.",
         command="etcd-resize role",
     ),
@@ -173,9 +179,10 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("security token included in the request is expired",),
         "Your credentials expired before CloudFormation had finished. Sign in again. If a rollback has failed,"
-        " continue it. If the cluster is not nested, and you accept [a service role](security.md#the-service-role) that"
-        " reaches the whole account, run `etcd-resize role`, and repeat the change. Otherwise, repeat it with"
-        " credentials that last longer.",
+        " continue it. Then repeat the change with credentials that last longer, or with"
+        " [a service role](security.md#the-service-role). For a new stack, `etcd-resize role` creates one. An existing"
+        " stack that is not nested needs `etcd-resize role --whole-account`, whose role reaches other workloads'"
+        " secrets and buckets.",
     ),
     Advice(
         ("No changes to deploy",),

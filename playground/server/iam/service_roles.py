@@ -33,6 +33,10 @@ REQUIRED_PERMISSIONS = json.loads(Path(__file__).with_name("permissions.json").r
 """The permissions that CloudFormation needs for each resource type. ``make role`` generates the file."""
 NESTED_STACK_TYPE, FUNCTION_TYPE = "AWS::CloudFormation::Stack", "AWS::Lambda::Function"
 READ_UPLOAD_ACTION = "s3:GetObject"
+KEY_TYPE = "AWS::KMS::Key"
+KEY_CREATION_ACTIONS = {"kms:CreateKey", "kms:TagResource"}
+"""The actions that only IAM can allow for a new key, and only on all keys. The key's policy does not apply yet
+(https://docs.aws.amazon.com/kms/latest/developerguide/tag-permissions.html)."""
 TAG_KEY_PREFIX = "aws:ResourceTag/"
 EC2_ARN_TYPES = {
     "AWS::EC2::Instance": "instance",
@@ -123,6 +127,9 @@ def find_resource_permission_error(
     if operation != "create" and REQUIRED_PERMISSIONS.get(resource_type, {}).get("tagged"):
         context["aws:resourcetag/aws:cloudformation:stack-id"] = stack["StackId"]
         context["aws:resourcetag/aws:cloudformation:stack-name"] = stack["StackName"]
+    is_new_key = resource_type == KEY_TYPE and operation == "create"
+    if is_new_key:
+        context = _convert_to_request_tags(context)
     if "PermissionsBoundary" in names:
         context["iam:permissionsboundary"] = names["PermissionsBoundary"]
     for action, resource, action_context in (
@@ -139,7 +146,8 @@ def find_resource_permission_error(
             service_context={**context, **action_context},
         )
         decision = evaluator.evaluate(call, policies).decision
-        if decision == "ImplicitDeny" and "KeyPolicy" in names and action != "kms:CreateKey":
+        needs_iam = is_new_key and action in KEY_CREATION_ACTIONS
+        if decision == "ImplicitDeny" and "KeyPolicy" in names and not needs_iam:
             decision = _evaluate_key_policy_without_delegation(names, call, role)
         decisions = {
             denials.BOUNDARY_POLICY: evaluator.evaluate(call, *boundaries).decision
@@ -153,6 +161,11 @@ def find_resource_permission_error(
             message = denials.format_denial(principal_arn, action, resource, explanation)
             return _format_handler_denial(resource_type, f"{message} (Service: {service}, Status Code: 403)")
     return ""
+
+
+def _convert_to_request_tags(context: Record) -> Record:
+    """Return the condition keys of a resource's creation, whose tags are in the request and not yet on the resource."""
+    return {key.replace(TAG_KEY_PREFIX.lower(), "aws:requesttag/"): value for key, value in context.items()}
 
 
 def _format_handler_denial(resource_type: str, message: str) -> str:
@@ -216,12 +229,12 @@ def _list_permissions_for_resource_operation(
         resource = (
             f"arn:aws:ec2:*:{internals.get_account_id()}:{EC2_ARN_TYPES[resource_type]}/{names['name']}"
         )
-    if resource_type == "AWS::KMS::Key" and (key := internals.kms._resolve_key(names["name"])):
+    if resource_type == KEY_TYPE and (key := internals.kms._resolve_key(names["name"])):
         resource = key["Arn"]
     if resource_type.startswith("Custom::") or resource_type == "AWS::SNS::Subscription":
         # IAM checks these actions on the function or the topic.
         resource = names.get("ServiceToken") or names["TopicArn"]
-    for action in permissions.get(operation, ()):
+    for action in _list_handler_actions(resource_type, operation, names):
         yield action, resource, {}
     if operation == "delete":
         return
@@ -235,6 +248,15 @@ def _list_permissions_for_resource_operation(
     if resource_type == NESTED_STACK_TYPE:
         yield "iam:PassRole", root_stack[ROLE_ARN_KEY], {"iam:passedtoservice": CLOUDFORMATION_PRINCIPAL}
         yield from ((action, resource, {}) for action in _list_actions_to_tag_nested_stack(names))
+
+
+def _list_handler_actions(resource_type: str, operation: str, names: Mapping[str, str]) -> list[str]:
+    """Return the IAM actions of a resource's handler. A new key without tags needs no permission to tag it."""
+    actions = list(REQUIRED_PERMISSIONS.get(resource_type, {}).get(operation, ()))
+    has_tags = any(key.startswith(TAG_KEY_PREFIX) for key in names)
+    if resource_type == KEY_TYPE and operation == "create" and not has_tags:
+        actions.remove("kms:TagResource")
+    return actions
 
 
 def _list_actions_to_tag_nested_stack(names: Mapping[str, str]) -> Iterator[str]:

@@ -19,7 +19,7 @@ ROLE = roles.ServiceRole("arn:role", "arn:boundary", 1, "arn:roles")
 def test_options_for_sam_are_explained_only_at_a_terminal(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, is_terminal: bool
 ) -> None:
-    monkeypatch.setattr(roles, "find_service_role", lambda *_: ROLE)
+    monkeypatch.setattr(roles, "find_service_role", lambda _, prefix="": None if prefix else ROLE)
     monkeypatch.setattr(role_stacks, "create_or_update_role", lambda *_: ROLE)
     monkeypatch.setattr(preflight, "collect_preflight_warnings", lambda *_: [])
     monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
@@ -33,4 +33,4 @@ def test_deletion_is_confirmed_on_standard_error(
 ) -> None:
     monkeypatch.setattr(role_stacks, "delete_role", Mock())
     assert FakeAccount().run_command("role", "--delete") == 0
-    assert capsys.readouterr() == ("", f"The service role {roles.ROLE_NAME} is deleted.\n")
+    assert capsys.readouterr() == ("", "The service role etcd-resize-etcd is deleted.\n")

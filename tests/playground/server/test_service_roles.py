@@ -53,6 +53,13 @@ class SingleResourceStack:
         )
         return self._playground.wait_for_stack_operation(self._name)
 
+    def add_key(self, **properties: Any) -> str:
+        """Add a KMS key with these properties to the stack, and return the stack's status."""
+        template = json.loads(self._render_template())
+        template["Resources"]["Key"] = {"Type": "AWS::KMS::Key", "Properties": properties}
+        self._cloudformation.update_stack(StackName=self._name, TemplateBody=json.dumps(template))
+        return self._playground.wait_for_stack_operation(self._name)
+
     def _render_template(self, **changes: Any) -> str:
         resource = {"Type": self._resource_type, "Properties": self._properties | changes}
         return json.dumps({"Resources": {"Resource": resource}})
@@ -92,3 +99,14 @@ def test_tags_of_a_nested_stack_need_their_own_permissions(cloud: StackClient) -
 
     stack.put_policy("Deny", "cloudformation:TagResource")
     assert stack.set_tags(team="billing") == "UPDATE_COMPLETE"
+
+
+def test_policy_of_a_new_key_cannot_allow_its_tags(playground: Playground) -> None:
+    statement = {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "kms:*", "Resource": "*"}
+    key = {"KeyPolicy": {"Statement": [statement]}}
+    stack = SingleResourceStack(playground, "keyed", LOG_GROUP_TYPE)
+
+    stack.put_policy("Allow", "kms:CreateKey")
+    assert stack.add_key(**key, Tags=format_tags({"team": "orders"})) == "UPDATE_ROLLBACK_COMPLETE"
+    assert "kms:TagResource" in playground.get_failure_reason("keyed")
+    assert stack.add_key(**key) == "UPDATE_COMPLETE"

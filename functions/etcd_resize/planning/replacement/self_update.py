@@ -47,15 +47,19 @@ def find_self_update_problem(
             "stack", f"the stack is nested in another one, {consequence}", f"set {parameter_name}=0"
         )
     if not stack.role:
-        remedy = (
-            f"run etcd-resize role, then change {parameter_name} with etcd-resize deploy. That role reaches the whole"
-            f" account. If you do not want it, set {parameter_name}=0"
-        )
+        role_command, warning = "etcd-resize role", ""
+        if not stack.parameters.get("RolePrefix"):  # A stack cannot get a prefix after its creation.
+            role_command += " --whole-account"
+            warning = (
+                ". That role reaches other workloads' secrets and buckets. If you do not want it, set"
+                f" {parameter_name}=0"
+            )
+
         return Problem(
             "stack",
             f"the stack has no service role, {consequence}",
-            remedy,
-            f"etcd-resize role && {update_command}",
+            f"run {role_command}, then change {parameter_name} with etcd-resize deploy{warning}",
+            f"{role_command} && {update_command}",
         )
     if stack.status.phase != Phase.SUCCEEDED and not stack.status.is_changing:
         text = f"the last update of the stack failed ({stack.status}), {consequence} until an update succeeds"

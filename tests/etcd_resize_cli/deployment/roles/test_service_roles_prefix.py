@@ -25,20 +25,20 @@ from etcd_resize_cli.subcommands import restore, role
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from playground.host.tools import ROOT
 from tests.support.account.fake_account import FakeAccount
-from tests.support.account.services import ACCESS_DENIED, Document, build_error
+from tests.support.account.services import Document, build_error
 from tests.support.checkout.doc_pages import read_commands_inline
 
 IAM = "arn:aws:iam::000000000000"
-DEFAULT_ROLE, ORDERS_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/etcd-resize-orders"
-DEFAULT = {"PermissionsBoundary": f"{IAM}:policy/etcd-resize-functions"}
+WHOLE_ACCOUNT_ROLE, ORDERS_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/etcd-resize-orders"
+WHOLE_ACCOUNT = {"PermissionsBoundary": f"{IAM}:policy/etcd-resize-functions"}
 ORDERS = {"PermissionsBoundary": f"{IAM}:policy/etcd-resize-functions-orders", "RolePrefix": "orders"}
 
 
 def make_account(error_code: str = "NoSuchEntity", **orders_tags: str) -> FakeAccount:
-    """Return an account with the default role, a role for ``orders``, and a foreign role with a similar name."""
+    """Return an account with the whole-account role, a role for ``orders``, and a foreign role with a similar name."""
     common = {"revision": str(roles.get_bundled_role_revision()), "stack": "arn"}
     tags_by_role = {
-        "etcd-resize": {**common, "boundary": DEFAULT["PermissionsBoundary"]},
+        "etcd-resize": {**common, "boundary": WHOLE_ACCOUNT["PermissionsBoundary"]},
         "etcd-resize-orders": {
             **common,
             "boundary": ORDERS["PermissionsBoundary"],
@@ -89,7 +89,7 @@ def prepare_deploy(
     "prefix",
     [
         *("", "Orders", "1st", "orders*", "a/b", "orders\n", "x" * 21),
-        *("e", "etcd", "etcd-", "etcd-resize", "etcd-resize-role-x", "aws", "order", "orders-eu"),
+        *("e", "etc", "etcd-", "etcd-resize", "etcd-resize-role-x", "aws", "order", "orders-eu"),
     ],
 )
 def test_malformed_long_or_overlapping_prefix_is_refused(prefix: str) -> None:
@@ -107,18 +107,18 @@ def test_other_prefixes_are_accepted(prefix: str) -> None:
 def test_new_stack_gets_the_role_of_its_prefix(name: str) -> None:
     assert prepare_deploy(name) == (ORDERS_ROLE, ORDERS)
     assert prepare_deploy(name, role=ORDERS_ROLE) == (ORDERS_ROLE, ORDERS)
-    assert prepare_deploy(name, role="etcd-resize") == (DEFAULT_ROLE, DEFAULT)
+    assert prepare_deploy(name, role="etcd-resize") == (WHOLE_ACCOUNT_ROLE, WHOLE_ACCOUNT)
 
 
 @pytest.mark.parametrize("name", ["etcd", "order", "my-orders", "Orders", "deployer"])
 @pytest.mark.parametrize("error_code", ["NoSuchEntity", "AccessDenied"])
-def test_other_new_stacks_get_the_default_role(name: str, error_code: str) -> None:
-    assert prepare_deploy(name, account=make_account(error_code)) == (DEFAULT_ROLE, DEFAULT)
+def test_other_new_stacks_get_the_whole_account_role(name: str, error_code: str) -> None:
+    assert prepare_deploy(name, account=make_account(error_code)) == (WHOLE_ACCOUNT_ROLE, WHOLE_ACCOUNT)
     with pytest.raises(CommandError, match="only stacks whose names begin with orders"):
         prepare_deploy(name, role=ORDERS_ROLE)
 
 
-def test_account_with_only_a_prefix_role_is_not_advised_to_create_the_default_role() -> None:
+def test_account_with_only_a_prefix_role_is_not_advised_to_create_another_role() -> None:
     account, console = make_account(), Mock()
     del account.iam.roles["etcd-resize"]
     service_roles.choose_service_role_and_prepare_stack(StackChanger(account.connect(), "etcd", console), {})
@@ -131,12 +131,12 @@ def test_account_with_only_a_prefix_role_is_not_advised_to_create_the_default_ro
 
 
 def test_existing_stacks_keep_their_role_and_cannot_be_moved() -> None:
-    old, new = make_stack(DEFAULT, DEFAULT_ROLE), make_stack(ORDERS, ORDERS_ROLE)
+    old, new = make_stack(WHOLE_ACCOUNT, WHOLE_ACCOUNT_ROLE), make_stack(ORDERS, ORDERS_ROLE)
     assert prepare_deploy(old.name, stack=old) == ("", {})
     assert prepare_deploy(new.name, stack=new) == ("", {"RolePrefix": "orders"})
     moves: list[tuple[Stack, dict[str, Any]]] = [
         *((old, {"role": ORDERS_ROLE}), (old, {"RolePrefix": "orders"})),
-        *((new, {"role": DEFAULT_ROLE}), (new, {"RolePrefix": ""})),
+        *((new, {"role": WHOLE_ACCOUNT_ROLE}), (new, {"RolePrefix": ""})),
     ]
     for stack, change in moves:
         with pytest.raises(CommandError, match="cannot move"):
@@ -144,13 +144,13 @@ def test_existing_stacks_keep_their_role_and_cannot_be_moved() -> None:
 
 
 def test_new_stack_does_not_inherit_the_boundary_of_another_role() -> None:
-    for parameters, arn in ((DEFAULT, DEFAULT_ROLE), (ORDERS, ORDERS_ROLE)):
+    for parameters, arn in ((WHOLE_ACCOUNT, WHOLE_ACCOUNT_ROLE), (ORDERS, ORDERS_ROLE)):
         failed = make_stack(parameters, arn, "ROLLBACK_COMPLETE")
         assert prepare_deploy(failed.name, stack=failed) == (ORDERS_ROLE, ORDERS)
     lost_parameters: dict[str, Any] = ORDERS
     assert prepare_deploy("etcd", **lost_parameters) == (
-        DEFAULT_ROLE,
-        {**DEFAULT, "RolePrefix": ""},
+        WHOLE_ACCOUNT_ROLE,
+        {**WHOLE_ACCOUNT, "RolePrefix": ""},
     )
     with pytest.raises(CommandError, match="leave out PermissionsBoundary"):
         prepare_deploy("orders", PermissionsBoundary=f"{IAM}:policy/company")
@@ -165,7 +165,7 @@ def test_refusal_names_the_command_that_extends_the_role() -> None:
     )
     extended = make_account(Buckets="one two config", CopyBuckets="copies")
     assert prepare_deploy("orders", account=extended, **requested)[0] == ORDERS_ROLE
-    assert prepare_deploy("etcd", **requested)[0] == DEFAULT_ROLE
+    assert prepare_deploy("etcd", **requested)[0] == WHOLE_ACCOUNT_ROLE
 
 
 def test_restore_checks_the_role_before_it_downloads_the_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,15 +187,17 @@ def test_status_checks_the_revision_of_the_stacks_own_role() -> None:
         find_outdated_role_problem(account.connect(), make_stack(ORDERS, ORDERS_ROLE))
         == roles.OUTDATED_ROLE_PROBLEM
     )
-    assert find_outdated_role_problem(account.connect(), make_stack(DEFAULT, DEFAULT_ROLE)) is None
+    assert (
+        find_outdated_role_problem(account.connect(), make_stack(WHOLE_ACCOUNT, WHOLE_ACCOUNT_ROLE)) is None
+    )
 
 
 def run_role(
-    monkeypatch: pytest.MonkeyPatch, account: FakeAccount, *words: str, has_default: bool = False
+    monkeypatch: pytest.MonkeyPatch, account: FakeAccount, *words: str, has_whole_account_role: bool = False
 ) -> Mock:
-    """Run ``role`` in an account that may lack the default role, and return the mock that deploys a role."""
-    deploy = Mock(return_value=Mock(arn=DEFAULT_ROLE))
-    if not has_default:
+    """Run ``role`` in an account that may lack the whole-account role, and return the mock that deploys a role."""
+    deploy = Mock(return_value=Mock(arn=WHOLE_ACCOUNT_ROLE))
+    if not has_whole_account_role:
         del account.iam.roles["etcd-resize"]
     monkeypatch.setattr(role_stacks, "create_or_update_role", deploy)
     monkeypatch.setattr(role_stacks, "list_isolation_warnings", lambda *_: [])
@@ -210,8 +212,7 @@ def test_plain_role_beside_a_prefix_role_names_the_command_that_was_meant(
 ) -> None:
     run_role(monkeypatch, make_account(), "role", "UploadBucket=mine", "--tag", "team=big data")
     printed = capsys.readouterr()
-    assert printed.out == f"--role-arn {DEFAULT_ROLE}\n"
-    assert "reaches the whole account" in printed.err
+    assert "creates another service role, with the prefix etcd" in printed.err
     meant = printed.err.partition("You probably meant:\n")[2].splitlines()[0]
     deploy = run_role(monkeypatch, make_account(), *shlex.split(meant)[1:])
     deploy.assert_called_once_with(ANY, ["UploadBucket=mine"], ANY, {"team": "big data"}, "orders")
@@ -229,16 +230,12 @@ def test_default_role_can_be_cancelled_at_a_terminal_unless_yes_is_given(
     run_role(monkeypatch, make_account(), "role", "--yes").assert_called_once()
 
 
-@pytest.mark.parametrize("has_default", [True, False], ids=["default role exists", "search is denied"])
-def test_plain_role_warns_only_if_it_is_known_to_widen_the_permissions(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, has_default: bool
+def test_plain_role_updates_an_existing_whole_account_role_without_a_warning(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    account = make_account()
-    if not has_default:
-        account.responses["list_roles"] = ACCESS_DENIED
-    run_role(monkeypatch, account, "role", has_default=has_default)
+    run_role(monkeypatch, make_account(), "role", has_whole_account_role=True)
     assert tuple(capsys.readouterr()) == (
-        f"--role-arn {DEFAULT_ROLE}\n",
+        f"--role-arn {WHOLE_ACCOUNT_ROLE}\n",
         "\nNext: etcd-resize samconfig --save\n",
     )
 
@@ -252,7 +249,7 @@ def test_upgrade_steps_update_the_stacks_own_role(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize(
-    ("arn", "expected"), [(DEFAULT_ROLE, True), (ORDERS_ROLE, True), (f"{IAM}:role/mine", False)]
+    ("arn", "expected"), [(WHOLE_ACCOUNT_ROLE, True), (ORDERS_ROLE, True), (f"{IAM}:role/mine", False)]
 )
 def test_role_is_advised_only_for_a_deleted_role_of_etcd_resize(arn: str, *, expected: bool) -> None:
     advice = look_up_remedy(f"Role {arn} is invalid or cannot be assumed")
