@@ -91,9 +91,7 @@ def test_default_role_is_confined_and_a_foreign_stack_blocks_only_its_creation(
     cloudformation.delete_stack(StackName="etcd-backup")
 
 
-def test_whole_account_role_is_created_on_request_and_updated_without_the_option(
-    playground: Playground, tmp_path: Path
-) -> None:
+def test_whole_account_role_needs_its_option_only_once(playground: Playground, tmp_path: Path) -> None:
     ((create_command,),) = read_command_blocks("docs/reference/security.md")["The whole-account role"]
     inline_role_commands = read_commands_inline("docs/reference/security.md", "etcd-resize role")
     (delete,) = read_commands_inline("docs/reference/security.md", "etcd-resize role --delete")

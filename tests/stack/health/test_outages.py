@@ -264,7 +264,7 @@ OUTAGE_SCENARIOS: dict[Callable[[OnCallSession], None], tuple[str, list[str]]] =
     enable_restarts: ("AutomaticRestart", []),
     enable_healing_without_role: (
         "HealingOff",
-        ["etcd-resize role && etcd-resize deploy HealAfterMinutes=120"],
+        ["etcd-resize role --whole-account && etcd-resize deploy HealAfterMinutes=120"],
     ),
     publish_unbootable_image: (
         "RefreshFailed",

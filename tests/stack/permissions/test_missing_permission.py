@@ -39,7 +39,7 @@ UNCOVERED_ACTIONS = ("AWS::EC2::SecurityGroup ec2:DescribePrefixLists", "AWS::S3
 
 @pytest.fixture
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
-    """Yield the stack ``etcd`` in a new account, because these tests change the default service role."""
+    """Yield the stack ``etcd`` in a new account, because these tests change the whole-account role."""
     with Playground(
         tmp_path_factory.mktemp("cloud"), network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()
     ) as playground:
