@@ -20,6 +20,7 @@ from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import REPAIR_COMMAND, Problem
 from etcd_resize.model.aws.stack_status import StackStatus, WayOut
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.snapshot_keys import SNAPSHOT_KEY_NAME
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
@@ -103,6 +104,11 @@ class StackResource:
         return self.type == STACK_RESOURCE_TYPE and self.logical_id.startswith("Member")
 
     @property
+    def is_snapshot_key(self) -> bool:
+        """Return whether the resource is the stack's own KMS key for the snapshots."""
+        return self.type == KMS_KEY_TYPE and self.logical_id == SNAPSHOT_KEY_NAME
+
+    @property
     def has_failed_update(self) -> bool:
         """Return whether the last update of the resource, or its rollback, has failed."""
         return self.status == "UPDATE_FAILED"
@@ -123,6 +129,8 @@ class Damage:
     problem: Problem
     fix: Callable[[], object] | None = None
     """The action with which ``etcd-resize repair`` fixes the problem, if there is one."""
+    affects_snapshot_key: bool = False
+    """Whether the problem is that the stack's own key for the snapshots is unusable."""
 
 
 @dataclass(frozen=True)
@@ -271,6 +279,11 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
         *(check_future.result() for check_future in checks),
         _detect_deleted_users_zone(stack, records),
     ]
+    faults += [
+        _build_lost_snapshot_key_damage(fault)
+        for fault in faults
+        if isinstance(fault, StackResource) and fault.is_snapshot_key
+    ]
     removed_resources = template.get("Metadata", {}).get(REPAIR_METADATA_KEY, {}).get("Resources", {})
 
     return Inventory(
@@ -364,16 +377,23 @@ def _detect_resource_deletion_or_damage(
     except (BotoCoreError, ClientError) as error:
         denials.record_failure(CHECK_PURPOSE, error)
         if NOT_FOUND_CODE_PATTERN.search(get_error_code(error)):
-            return (
-                _build_permanent_loss_damage(stack, resource)
-                if resource.type in {KMS_KEY_TYPE, BUCKET_TYPE}
-                else resource
-            )
+            is_irreplaceable = resource.type in {KMS_KEY_TYPE, BUCKET_TYPE} and not resource.is_snapshot_key
+            return _build_permanent_loss_damage(stack, resource) if is_irreplaceable else resource
     return None
 
 
+def _build_lost_snapshot_key_damage(key: StackResource) -> Damage:
+    """Return a ``Damage`` that says what is lost with the snapshots' key.
+
+    The members' data does not depend on that key, so a repair creates a new one, as for any deleted resource.
+    """
+    text = f"{key} is deleted for good, so its snapshots cannot be read, and no new one can be stored"
+    remedy = "create a new key, and then take a snapshot with etcd-resize snapshot"
+    return Damage(Problem("missing", text, remedy, REPAIR_COMMAND), affects_snapshot_key=True)
+
+
 def _build_permanent_loss_damage(stack: Stack, resource: StackResource) -> Damage:
-    """Return a ``Damage`` which says that the stack's KMS key or S3 bucket is permanently deleted.
+    """Return a ``Damage`` which says that the certificates' KMS key or the S3 bucket is permanently deleted.
 
     The only remedy is to move to a new stack. A new key could not decrypt what the old key encrypted, and a new
     bucket would be empty.
@@ -400,12 +420,16 @@ def _detect_disabled_or_pending_deletion_kms_key(kms: Any, resource: StackResour
         kms.enable_key(KeyId=resource.physical_id)
 
     if is_pending_deletion:
-        text = (
-            f"AWS deletes {resource} on {key['DeletionDate']:%Y-%m-%d}, and the certificate authority with it"
-        )
-        return Damage(Problem("missing", text, "cancel the deletion", REPAIR_COMMAND), reenable_key)
-    disabled = Problem("missing", f"{resource} is disabled", "enable it", REPAIR_COMMAND)
-    return Damage(disabled, reenable_key) if key["KeyState"] == "Disabled" else None
+        loss = "the snapshots" if resource.is_snapshot_key else "the certificate authority"
+        text = f"AWS deletes {resource} on {key['DeletionDate']:%Y-%m-%d}, and {loss} with it"
+        problem = Problem("missing", text, "cancel the deletion", REPAIR_COMMAND)
+    elif key["KeyState"] == "Disabled":
+        effect = ", so no snapshot can be read or stored" if resource.is_snapshot_key else ""
+        problem = Problem("missing", f"{resource} is disabled{effect}", "enable it", REPAIR_COMMAND)
+    else:
+        return None
+
+    return Damage(problem, reenable_key, affects_snapshot_key=resource.is_snapshot_key)
 
 
 def _is_metric_filter_missing(account: Account, stack: Stack, resource: StackResource) -> bool:

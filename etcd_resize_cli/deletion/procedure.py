@@ -54,7 +54,7 @@ from etcd_resize_cli.deletion.forecast import (
     take_trial_snapshot,
 )
 from etcd_resize_cli.deletion.running_update import require_no_running_update
-from etcd_resize_cli.deployment import hcl
+from etcd_resize_cli.deployment import hcl, retained_keys
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.deployment.roles import service_roles
@@ -102,9 +102,13 @@ def delete_cluster(
     has_survivors = _predict_cluster_survival(stack, forecast, force=force)
     with report_if_interrupted(
         _describe_unfinished_cleanup(options, force=force),
+        retained_keys.describe_current_key(stack, options),
         saved_data.describe_how_to_restore_later(stack, options, has_survivors=has_survivors),
     ):
         deletion.delete_stack()
+
+    if advice := retained_keys.describe_retained_keys(account, stack, options):
+        print(advice)
     if global_options.stack is None and _is_role_selected_by_name(account, stack):
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
     saved_data.print_restore_command(account, stack, options, has_survivors=has_survivors)

@@ -24,6 +24,7 @@ from etcd_resize_cli.cloud.s3 import snapshots
 from etcd_resize_cli.cloud.s3.stored_state import open_state_store
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deletion.snapshot_key import find_decryption_error
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
@@ -118,7 +119,12 @@ def _collect_facts(
 
     uris: Collection[str] = ()
     with denials.skip_on_error("find the last snapshot", CommandError):
-        uris = snapshots.list_snapshots(account, stack)
+        uris = [
+            uri
+            for uri in snapshots.list_snapshots(account, stack)
+            # A last snapshot whose key is lost saves nothing.
+            if not (snapshot_names.is_permanent(uri) and find_decryption_error(account, uri))
+        ]
     saved_at = find_last_snapshot_time(state, uris)
     diverged = {entry.instance for entry in read_divergences(account, stack) or () if not entry.snapshot}
 

@@ -24,6 +24,7 @@ from etcd_resize.aws import (
 from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.aws.stack_status import Allows, StackStatus
 from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.cloudformation.snapshot_keys import NO_KEY
 from etcd_resize_cli.cloud.cloudformation.stack_failures import find_validation_failures
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     Stack,
@@ -55,6 +56,7 @@ from etcd_resize_cli.deployment.messages.failure_report import (
     explain_failures,
     explain_last_failure,
 )
+from etcd_resize_cli.deployment.retained_keys import describe_retained_keys
 from etcd_resize_cli.diagnosis.actions import build_protection_action, format_actions
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
@@ -291,6 +293,10 @@ class StackChanger:
         if watcher.wait_for_completion() != StackStatus.DELETE_COMPLETE:
             explanation = explain_last_failure(self.account, stack.id, StackStatus.DELETE_FAILED)
             raise CommandError(f"{explanation}\nBefore you deploy again, {FAILED_DELETION_REMEDY}")
+
+        options = self.command_line.global_options.format_target() if self.command_line else ""
+        if advice := describe_retained_keys(self.account, stack, options):
+            self.echo(advice)
 
     def _merge_failed_stack_parameters(
         self, failed: Stack, requested: Mapping[str, str], declared: Collection[str]
@@ -601,12 +607,14 @@ class StackChanger:
         watch_template = release_files.load_template("watch.yaml")
         absent = self._fetch_absent_members(stack, requested) if before else []
 
+        after = before | requested
+        old_key = stack.snapshot_key if before else NO_KEY
+        keys = old_key, change_set_summary.predict_key_after_changes(old_key, after, changes)
+
         for line in (
-            *change_set_summary.summarize_changes(before, before | requested, changes, absent),
+            *change_set_summary.summarize_changes(before, after, changes, absent, keys),
             *setting_changes,
-            change_set_summary.format_cost_estimate(
-                before, before | requested, main_template, watch_template
-            ),
+            change_set_summary.format_cost_estimate(before, after, main_template, watch_template, keys),
             f"This was a dry run: {unchanged}.",
         ):
             self.echo(line)

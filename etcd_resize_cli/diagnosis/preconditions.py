@@ -16,7 +16,7 @@ from etcd_resize_cli.diagnosis.situation import Situation
 UPDATING_SUBCOMMANDS = frozenset({"adopt", "deploy", "replace", "resize", "upgrade"})
 LOCKOUT_OBSTACLE = "a replacement would disconnect clients that cannot connect again"
 """The reason why a replacement that can wait is not advised while no name serves a new client."""
-KEY_OBSTACLE = "SnapshotKeyArn must be usable first"
+KEY_OBSTACLE = "the snapshots' KMS key must be usable first"
 STARTING_OBSTACLE = "a member is still starting"
 
 

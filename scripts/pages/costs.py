@@ -40,9 +40,10 @@ an expired snapshot. Their cost grows with the size of the database, and is almo
 - With `SnapshotCopyBucket` in another region, copies that are kept for two weeks add ${HOURLY_COPIES_PRICE:.0f}.
 - If the snapshots reach S3 through a NAT gateway instead of an endpoint, they add \
 ${costs.HOURS_PER_MONTH * NAT_GB_PRICE:.0f}.
-- `SnapshotKeyArn` adds ${costs.estimate_snapshot_key_cost(24):.2f} a month for requests.
-  Each key of your own costs ${costs.KMS_KEY_PRICE:.2f}.
-- AWS rotates the KMS key each year. Each of the first two rotations adds ${costs.KMS_ROTATION_PRICE:.2f} a month.
+- Each KMS key of your own costs ${costs.KMS_KEY_PRICE:.2f} a month. So does \
+[the key that a deleted stack leaves](../guides/deployment-tools.md#buckets-that-remain).
+- AWS rotates the stack's KMS keys each year. Each of a key's first two rotations adds \
+${costs.KMS_ROTATION_PRICE:.2f} a month.
 - Traffic between availability zones costs ${costs.CROSS_ZONE_GB_PRICE:.2f} per gigabyte. \
 This applies to each write, which etcd
   replicates to the other zones, and to each read by a client in another zone.

@@ -31,7 +31,7 @@ def test_cost_model_assumes_a_healthy_cluster() -> None:
 def test_three_members_are_monitored_for_less_than_four_dollars_a_month_by_default() -> None:
     def sum_monitoring_cost(metrics: str) -> float:
         rows = costs.estimate_costs(3, CloudWatchMetrics=metrics)
-        return sum(dollars for _, dollars in rows[5:])
+        return sum(dollars for _, dollars in rows[6:])
 
     assert sum_monitoring_cost("alarms") < MAX_MONITORING_DOLLARS_PER_MONTH < sum_monitoring_cost("all")
 

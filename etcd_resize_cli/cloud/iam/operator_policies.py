@@ -136,6 +136,18 @@ def _grant_named_resources(reach: RoleReach) -> Iterator[Grant]:
     yield Grant(
         "read a snapshot", "s3:GetObject s3:ListBucket", tuple(f"arn:*:s3:::{name}" for name in locations)
     )
+    if buckets := reach.named.get("Buckets", ()):
+        # With S3 Bucket Keys, the context names the bucket instead of the object.
+        names = {
+            *(f"{location}/*" for location in buckets),
+            *(location.partition("/")[0] for location in buckets),
+        }
+        contexts = [f"arn:*:s3:::{name}" for name in sorted(names)]
+        yield Grant(
+            "decrypt a snapshot",
+            "kms:Decrypt",
+            condition={"StringLike": {"kms:EncryptionContext:aws:s3:arn": contexts}},
+        )
     yield Grant(
         "read a password",
         "secretsmanager:GetSecretValue",

@@ -6,8 +6,14 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
-from etcd_resize.model.aws.kms_keys import describe_key_changes
+from etcd_resize.model.aws.kms_keys import SNAPSHOT_KEY_PARAMETER, describe_key_changes
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
+from etcd_resize_cli.cloud.cloudformation.snapshot_keys import (
+    NO_KEY,
+    SNAPSHOT_KEY_NAME,
+    EffectiveKey,
+    predict_snapshot_key,
+)
 from etcd_resize_cli.deployment.messages import costs
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.terminal.formatting import format_size
@@ -27,16 +33,27 @@ NEW_MEMBER_ONLY_PARAMETERS = {
 """The parameters that apply only to new members. Running members keep their old values."""
 
 
+def predict_key_after_changes(
+    current: EffectiveKey, after: StackParameters, changes: Sequence[ResourceChange]
+) -> EffectiveKey:
+    """Return the key of the snapshots after a change set with these parameters and changes."""
+    actions = {change["Action"] for change in changes if change["LogicalResourceId"] == SNAPSHOT_KEY_NAME}
+    return predict_snapshot_key(
+        NO_KEY if "Remove" in actions else current, after, creates_key="Add" in actions
+    )
+
+
 def summarize_changes(
     before: StackParameters,
     after: StackParameters,
     changes: Sequence[ResourceChange],
     absent: Collection[str] = (),
+    keys: tuple[EffectiveKey, EffectiveKey] = (NO_KEY, NO_KEY),
 ) -> Iterator[str]:
     """Yield lines that describe the changes to members, parameters and other resources.
 
     ``before`` holds the current parameters, and is empty for a new stack. ``absent`` names the stack's members that
-    etcd does not list, as after a removal by hand.
+    etcd does not list, as after a removal by hand. ``keys`` are the snapshots' keys before and after the change.
     """
     yield from _describe_member_changes(before, after, changes, absent) or [
         "no member joins, leaves or is replaced"
@@ -47,7 +64,11 @@ def summarize_changes(
     for name in sorted(name for name in after if before and before.get(name) != after[name]):
         scope_note = ", for new members only" if name in NEW_MEMBER_ONLY_PARAMETERS else ""
         yield f"{name}: {before.get(name, 'none') or 'empty'} → {after[name] or 'empty'}{scope_note}"
-    yield from describe_key_changes(before, after)
+
+    old_key, new_key = (
+        {SNAPSHOT_KEY_PARAMETER: "" if key == NO_KEY else key.arn or key.label} for key in keys
+    )
+    yield from describe_key_changes(before | old_key if before else {}, after | new_key)
 
     remaining = [
         change
@@ -79,15 +100,24 @@ def summarize_option_changes(before: Mapping[str, Any], request: Mapping[str, An
 
 
 def format_cost_estimate(
-    before: Mapping[str, str], after: Mapping[str, str], main_template: Any, watch_template: Any
+    before: Mapping[str, str],
+    after: Mapping[str, str],
+    main_template: Any,
+    watch_template: Any,
+    keys: tuple[EffectiveKey, EffectiveKey] | None = None,
 ) -> str:
-    """Return a line with the estimated monthly cost before and after the change, and with what it leaves out."""
+    """Return a line with the estimated monthly cost before and after the change, and with what it leaves out.
+
+    ``keys`` are the snapshots' keys before and after the change. By default, they follow from the parameters.
+    """
     defaults = {
         name: str(default.get("Default", "")) for name, default in main_template["Parameters"].items()
     }
-    stages = [
-        StackParameters(defaults) | parameters for parameters in ([before, after] if before else [after])
-    ]
+    stages = [StackParameters(defaults) | parameters for parameters in (before, after)]
+    for index, key in enumerate(keys or ()):
+        if key == NO_KEY:  # The stack's template may have no key, although the parameter is empty.
+            stages[index] |= {SNAPSHOT_KEY_PARAMETER: "off"}
+    stages = stages if before else stages[1:]
 
     # Both prices assume the same database, which must fit into both quotas.
     database_bytes = min(GIB, *(values.quota_bytes or GIB for values in stages))

@@ -127,7 +127,7 @@ def get_hourly_price(instance_type: str) -> float | None:
 def estimate_member_and_snapshot_costs(
     parameters: StackParameters, database_gb: float = 1
 ) -> Iterator[CostItem]:
-    """Yield the monthly costs of the instances, volumes, public addresses, snapshots, KMS key and hosted zone.
+    """Yield the monthly costs of the instances, volumes, public addresses, snapshots, KMS keys and hosted zone.
 
     The snapshots of a ``cron`` schedule are left out.
     """
@@ -144,11 +144,18 @@ def estimate_member_and_snapshot_costs(
     limit = compute_max_snapshot_age(parameters.snapshot_rate, 0)
     snapshots_per_day = 86400 * MAX_SNAPSHOT_AGE_INTERVALS / limit if limit else 0
     yield from estimate_snapshot_costs(parameters, snapshots_per_day, database_gb)
-    if parameters.snapshot_key:
-        yield "requests for SnapshotKeyArn", estimate_snapshot_key_cost(snapshots_per_day, database_gb)
+    if not parameters.is_snapshot_key_off:
+        key_price = (
+            0.0 if parameters.snapshot_key else KMS_KEY_PRICE
+        )  # The user's key is not the stack's cost.
+        requests = estimate_snapshot_key_cost(snapshots_per_day, database_gb)
+        yield "the snapshots' KMS key, and its requests", key_price + requests
 
     has_own_zone = parameters.domain != "off" and not parameters.hosted_zone_id
-    yield "a KMS key and a hosted zone", KMS_KEY_PRICE * parameters.has_tls + HOSTED_ZONE_PRICE * has_own_zone
+    yield (
+        "the certificates' KMS key, and a hosted zone",
+        KMS_KEY_PRICE * parameters.has_tls + HOSTED_ZONE_PRICE * has_own_zone,
+    )
 
 
 def estimate_snapshot_costs(
@@ -166,7 +173,7 @@ def estimate_snapshot_costs(
 
 
 def estimate_snapshot_key_cost(snapshots_per_day: float, database_gb: float = 1) -> float:
-    """Return the monthly cost of the requests with which a stack tests and uses the user's KMS key.
+    """Return the monthly cost of the requests with which a stack tests and uses the snapshots' KMS key.
 
     Each health report uploads one part, and each part of a snapshot needs a request to KMS.
     """

@@ -46,7 +46,7 @@ def describe_risks(stack: Stack, requested: Mapping[str, str]) -> Iterator[str]:
 
 
 def describe_empty_values(before: StackParameters, values: StackParameters) -> Iterator[str]:
-    """Yield a description for each of the ``values`` that turns a protection off by being empty or 0.
+    """Yield a description for each of the ``values`` that turns a protection off by being empty, 0 or ``off``.
 
     ``before`` holds the current parameters, and is empty for a new stack.
     """
@@ -57,8 +57,12 @@ def describe_empty_values(before: StackParameters, values: StackParameters) -> I
         yield from (f"{finding}." for finding in check_snapshot_age_limit(after))
 
     for name, effect in EFFECTS_OF_EMPTYING.items():
-        if before.get(name) and values.get(name) == "":
+        had_value = before.get(name) and not (name == "SnapshotKeyArn" and before.is_snapshot_key_off)
+        if had_value and values.get(name) == "":
             yield f"With an empty {name}, {effect}. Its value before this update is {before[name]}."
+
+    if before and values.is_snapshot_key_off and not before.is_snapshot_key_off:
+        yield "With SnapshotKeyArn=off, every role that may read the bucket can read the new snapshots."
 
 
 def _describe_dns_risk(stack: Stack, after: StackParameters) -> Iterator[str]:

@@ -256,7 +256,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("KMS.DisabledException", "KMS.KMSInvalidStateException"),
-        "A KMS key is disabled, or about to be deleted. If it is the key of the stack's certificates, run"
+        "A KMS key is disabled, or about to be deleted. If the stack has created it, run"
         " `etcd-resize repair`. For a key of your own, see"
         " [KMS key is unusable](../incidents/failed-snapshot.md#kms-key-is-unusable).",
         needs_intact_stack=True,
