@@ -36,7 +36,7 @@ from playground.machines.machines import BootableMachine, LaunchSpec, MachineMan
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
 from playground.machines.supervisor import ContainerMachine
-from playground.server import internals, omissions, secrets_manager, sns, speedups, ssm
+from playground.server import internals, kms, omissions, secrets_manager, sns, speedups, ssm
 from playground.server.account_limits_api import AccountLimitsMiddleware
 from playground.server.aws_lambda import quotas, workers
 from playground.server.aws_lambda.faults import LambdaFaultMiddleware
@@ -99,6 +99,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     workers.patch_lambda_error_types()
     objects.add_checksums_to_copied_parts()
     encryption.install_encryption()
+    kms.install_key_deletion(control_dir)
     secrets_manager.patch_create_secret_and_put_secret_value()
     alarms.install_alarm_evaluation(control_dir)
     sns.install_email_subscriptions(journal)

@@ -54,6 +54,7 @@ The following files apply to the whole account:
                         DescribeStacks gives outdated answers, and omits the outputs in every status that is in progress
                         or has failed. See `cloudformation/eventual_consistency.py`.
     security-groups     Security groups filter the traffic of container machines. See `ec2/traffic_filter.py`.
+    deleted-keys        Each line has the ARN of a KMS key that is pending deletion, and whose waiting period is over.
     cold                The functions that get a new process for each event.
     published           An additional etcd version that GitHub offers, and the version whose binaries are in its
                         archive.

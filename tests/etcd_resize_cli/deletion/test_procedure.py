@@ -33,7 +33,7 @@ from tests.support.account.deletable_cluster import (
     DeletableCluster,
 )
 from tests.support.account.fake_account import FakeAccount
-from tests.support.account.services import build_error
+from tests.support.account.services import Document, build_error
 from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.terminal import CommandFailedError, Terminal
 
@@ -256,6 +256,17 @@ def change_state(cluster: DeletableCluster, **changes: Any) -> None:
     cluster.state = cluster.state and replace(cluster.state, **changes)
 
 
+def lose_key_of_snapshots(cluster: DeletableCluster) -> None:
+    """Let S3 fail to decrypt the snapshots, but not the stored state."""
+
+    def get_object(request: Document) -> Document:
+        if "/snapshots/" in request["Key"]:
+            raise build_error("KMS.NotFoundException", "the key does not exist")
+        return cluster.account.s3.get_object(request)
+
+    cluster.account.responses["get_object"] = get_object
+
+
 UNSAVED_WRITES: dict[str, Callable[[DeletableCluster], object]] = {
     "the member runs": partial(stop_member, state="running"),
     "the member hangs in its stop": partial(stop_member, state="stopping"),
@@ -275,6 +286,7 @@ UNSAVED_WRITES: dict[str, Callable[[DeletableCluster], object]] = {
         cluster, "snapshots", [f"{snapshot_names.format_partial_name_prefix(cluster.now)}-r7-etcd-1"]
     ),
     "the snapshot is older than the deletion": lambda cluster: cluster.accept_deletion(takes_snapshot=False),
+    "the snapshot's key is lost": lose_key_of_snapshots,
     "the bucket is deleted": lambda cluster: setattr(cluster, "snapshots", None),
     "the state is unreadable": lambda cluster: setattr(cluster, "state", None),
     "the state belongs to an earlier stack": partial(change_state, stack_id="arn:stack/etcd/0"),

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from botocore.exceptions import ClientError
 
+from etcd_resize_cli.cloud.cloudformation.stack_outputs import format_key_arn
 from tests.support.account.deletable_cluster import DeletableCluster
 from tests.support.account.services import ACCESS_DENIED, build_error
+from tests.support.account.services.stacks import ResourceRecord
 from tests.support.account.terminal import CommandFailedError
+from tests.support.fakes.builders.events import STACK_ID
 from tests.support.fakes.stacks.stack import FakeStack
 
 KEY = "arn:aws:kms:eu-west-1:000000000000:key/example"
@@ -66,3 +71,34 @@ def test_restore_command_keeps_the_key_unless_nobody_can_use_it(
         keeps_key,
         not keeps_key,
     )
+
+
+def test_restore_command_keeps_the_key_turned_off() -> None:
+    cluster = DeletableCluster(status="DELETE_FAILED", instances={}, parameters={"SnapshotKeyArn": "off"})
+    cluster.store_last_snapshot()
+    cluster.run_delete()
+    assert "SnapshotKeyArn=off" in cluster.terminal.stdout.splitlines()[-1]
+
+
+def test_each_key_that_remains_is_named_and_is_removed_only_after_its_bucket() -> None:
+    cluster = DeletableCluster(status="DELETE_FAILED", instances={})
+    cluster.account.kms.keys |= {
+        format_key_arn(STACK_ID, name): state
+        for name, state in (("first", "Enabled"), ("second", "Disabled"), ("pending", "PendingDeletion"))
+    }
+    for name in ("first", "first", "second", "pending", "deleted"):
+        cluster.stack.add_event("SnapshotKey", ResourceRecord("AWS::KMS::Key", name))
+
+    cluster.run_delete()
+
+    output = cluster.terminal.stdout
+    assert re.findall(r"key/(\w+) remains, and costs \$1", output) == ["second", "first"]
+    assert output.count("  aws s3api wait bucket-not-exists --bucket bucket && aws kms put-key-policy") == 2
+
+
+def test_manual_steps_enable_the_key_of_the_certificates_and_no_other() -> None:
+    cluster = DeletableCluster(status="DELETE_FAILED", report=None)
+    cluster.stack.add_event("SnapshotKey", ResourceRecord("AWS::KMS::Key", "key-2"))
+    cluster.account.kms.keys["key-2"] = "Enabled"
+    with pytest.raises(CommandFailedError, match="aws kms cancel-key-deletion --key-id key-1"):
+        cluster.run_delete()

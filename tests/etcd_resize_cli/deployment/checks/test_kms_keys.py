@@ -35,10 +35,12 @@ def test_new_key_must_protect_the_data(
 @pytest.mark.parametrize(
     ("response", "stack_key", "warnings"),
     [
-        ({"SSEKMSKeyId": OWN_KEY}, "", ["Warning: this snapshot has a KMS key"]),
+        ({"SSEKMSKeyId": OWN_KEY}, "", []),
+        ({"SSEKMSKeyId": OWN_KEY}, "off", ["Warning: this snapshot has a KMS key"]),
         ({"SSEKMSKeyId": OWN_KEY}, FOREIGN_KEY, []),
-        ({}, "", []),
-        (None, "", ["Warning: could not check whether this snapshot has a KMS key"]),
+        ({}, "off", []),
+        (None, "", []),
+        (None, "off", ["Warning: could not check whether this snapshot has a KMS key"]),
         (None, FOREIGN_KEY, []),
     ],
 )

@@ -1,0 +1,144 @@
+"""Follow the command's advice for the stack's own snapshot key: if it is lost, and if it outlives its stack."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import pytest
+
+from playground.client.local import Playground
+from playground.load.world import World
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.cluster_keys import put_key, read_test_keys
+from tests.support.stacks.kms_keys import ACCOUNT
+
+pytestmark = pytest.mark.stack
+
+NewWorld = Callable[[Playground, str], World]
+
+
+def schedule_key_deletion(world: World) -> str:
+    """Change the policy of the stack's key, schedule its deletion, and return its ARN."""
+    kms = world.playground.client("kms")
+    key = world.playground.get_outputs(world.stack)["SnapshotKey"]
+    principal = {"AWS": f"arn:aws:iam::{ACCOUNT}:root"}
+    statement = {"Effect": "Allow", "Principal": principal, "Action": "kms:*", "Resource": "*"}
+
+    kms.put_key_policy(KeyId=key, PolicyName="default", Policy=json.dumps({"Statement": [statement]}))
+    kms.schedule_key_deletion(KeyId=key, PendingWindowInDays=7)
+    return key
+
+
+def delete_key(world: World) -> str:
+    """Delete the stack's key for good, and return its ARN."""
+    key = schedule_key_deletion(world)
+    with (world.playground.control_dir / "deleted-keys").open("a", encoding="utf-8") as file:
+        file.write(f"{key}\n")
+    return key
+
+
+def remove_buckets_and_keys(
+    desk: DocShell, playground: Playground, output: str, commands: Sequence[str] = ()
+) -> list[str]:
+    """Delete the buckets that the output names, run its commands or these, and return the states of its keys."""
+    s3 = playground.client("s3")
+    for bucket in set(re.findall(r"Once the bucket (\S+) is deleted", " ".join(output.split()))):
+        listing = s3.list_object_versions(Bucket=bucket)
+        for entry in (*listing.get("Versions", ()), *listing.get("DeleteMarkers", ())):
+            s3.delete_object(Bucket=bucket, Key=entry["Key"], VersionId=entry["VersionId"])
+        s3.delete_bucket(Bucket=bucket)
+
+    desk.run_verbatim(commands or [line for line in output.splitlines() if "aws kms put-key-policy" in line])
+
+    keys = re.findall(r"The KMS key (\S+) remains", " ".join(output.split()))
+    return [playground.client("kms").describe_key(KeyId=key)["KeyMetadata"]["KeyState"] for key in keys]
+
+
+def test_repair_and_delete_keep_the_data_although_the_key_is_lost(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "lostkey")
+    world.resize(2, ProtectMachines="false")
+    administrator = DocShell(world, tmp_path / "administrator")
+    operator = DocShell(world, tmp_path / "operator").use_policy("on-call")
+    operator.run_commands(["etcd-resize snapshot"])
+    put_key(world, b"kept")
+
+    def run(command: str) -> str:
+        return " ".join(operator.run_commands([command]).split())
+
+    schedule_key_deletion(world)
+    status = run("etcd-resize status || true")
+    assert "and the snapshots with it" in status
+    assert re.search("Next: etcd-resize (--stack lostkey )?repair", status), status
+    assert "and the snapshots with it. Run etcd-resize repair" in run("! etcd-resize delete --yes")
+    assert "is fine" in run("etcd-resize repair --yes")
+
+    lost_key = delete_key(world)
+    playground.client("ec2").terminate_instances(InstanceIds=[world.get_machine(2).instance])
+    assert "is deleted for good, so its snapshots cannot be read" in run("etcd-resize status || true")
+    run("etcd-resize repair --yes")
+    assert read_test_keys(world) == {b"kept"}
+
+    outputs = playground.get_outputs(world.stack)
+    (name,) = re.findall(r"s3://[^/]+/(\S+\.db)", run("etcd-resize snapshot"))
+    stored = playground.client("s3").head_object(Bucket=outputs["SnapshotsBucket"], Key=name)
+    assert stored["SSEKMSKeyId"] == outputs["SnapshotKey"] != lost_key
+
+    printed = operator.run_commands(["etcd-resize delete --yes"])
+    assert f"The KMS key {outputs['SnapshotKey']} remains, and costs $1 a month" in printed
+    assert lost_key not in printed
+    assert remove_buckets_and_keys(administrator, playground, printed) == ["PendingDeletion"]
+
+
+@pytest.mark.long
+def test_failed_deletion_keeps_the_data_although_the_key_is_deleted(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "nokey")
+    world.resize(1)
+    put_key(world, b"kept")
+    delete_key(world)
+    assert world.try_delete() == "DELETE_FAILED"
+
+    operator = DocShell(world, tmp_path).use_policy("on-call")
+    refusal = operator.run_commands(["! etcd-resize delete"])
+    *saving, _without_healthy_member, deletion = (
+        [line.strip() for line in step.splitlines() if line.startswith("     ")]
+        for step in re.split(r"^\d\. ", refusal, flags=re.MULTILINE)[1:]
+    )
+    commands = [command for step in (*saving, deletion) for command in step]
+    printed = operator.run_verbatim(["{", *commands, "} <<END", world.stack, "END"])
+    assert "The KMS key" not in printed
+
+    DocShell(world, tmp_path / "administrator").run_verbatim([printed.splitlines()[-1]])
+    assert read_test_keys(new_world(playground, "nokey")) == {b"kept"}
+
+
+@pytest.mark.long
+def test_key_of_each_failed_creation_is_named_and_can_be_removed(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "unborn")
+    desk = DocShell(world, tmp_path)
+    assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
+    printed = desk.run_commands(["etcd-resize delete --yes"])
+    ((key, bucket),) = re.findall(r"The KMS key (\S+) remains.* Once the bucket (\S+) is deleted", printed)
+    (block,) = read_command_blocks("docs/guides/deployment-tools.md")["Buckets that remain"]
+    script = (
+        "\n".join(block).replace("123456789012", ACCOUNT).replace("<key>", key).replace("<bucket>", bucket)
+    )
+    assert remove_buckets_and_keys(desk, playground, printed, [script]) == ["PendingDeletion"]
+
+    assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
+    printed = desk.run_commands(["etcd-resize deploy --yes RestoreFrom="])
+    assert remove_buckets_and_keys(desk, playground, printed) == ["PendingDeletion"]
+
+    key = playground.get_outputs(world.stack)["SnapshotKey"]
+    preview = " ".join(desk.run_commands(["etcd-resize deploy --dry-run SnapshotKeyArn=off"]).split())
+    assert f"still need the key {key}" in preview
+    assert "every role that may read the bucket" in preview
