@@ -27,6 +27,7 @@ from etcd_resize_cli.cloud.functions.invocations import request_snapshot, send_r
 from etcd_resize_cli.cloud.s3.snapshots import list_snapshots
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.confirmation.prompt import Prompt
+from etcd_resize_cli.deployment.checks.kms_keys import describe_key_dropped_by_stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.messages import point_in_time_texts
 from etcd_resize_cli.repair.messages import prefix_restore_texts as texts
@@ -78,6 +79,9 @@ def restore_prefix(
     try:
         with _name_history_after_error(selection):
             stack = _get_running_stack(account, name)
+            if warning := describe_key_dropped_by_stack(account, stack, snapshot):
+                console.print(warning)
+
             run = PrefixRestoreRun(account, stack, console, selection)
             comparison = run.compare_keys(snapshot)
 

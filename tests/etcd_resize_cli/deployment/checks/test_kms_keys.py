@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment.checks import kms_keys
 from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.fake_account import REGION, FakeAccount
@@ -57,3 +58,22 @@ def test_restore_warns_only_if_the_new_stack_may_drop_the_key_of_its_snapshot(
     account.responses["head_object"] = head_object
     terminal = account.run(f"etcd-resize restore s3://bucket/last.db --yes SnapshotKeyArn={stack_key}")
     assert (terminal.exit_status, re.findall(r"Warning: .*has a KMS key", terminal.output)) == (0, warnings)
+
+
+@pytest.mark.parametrize(
+    ("value", "output", "snapshot_key", "warns"),
+    [
+        ("off", "SnapshotsBucket", OWN_KEY, True),
+        ("", "SnapshotsBucket", OWN_KEY, True),
+        ("", "SnapshotKey", OWN_KEY, False),
+        ("off", "SnapshotsBucket", "", False),
+    ],
+)
+def test_restore_into_an_existing_stack_warns_only_if_that_has_no_key(
+    account: FakeAccount, value: str, output: str, snapshot_key: str, *, warns: bool
+) -> None:
+    account.responses["head_object"] = {"SSEKMSKeyId": snapshot_key}
+    stack = Stack("etcd", "id", "UPDATE_COMPLETE", {"SnapshotKeyArn": value}, {output: "value"})
+    assert (
+        bool(kms_keys.describe_key_dropped_by_stack(account.connect(), stack, "s3://bucket/last.db")) == warns
+    )
