@@ -71,7 +71,7 @@ def test_key_guards_all_data_and_never_takes_the_cluster_hostage(
     machines = world.fingerprint_machines()
     administrator = DocShell(world, tmp_path / "administrator")
     operator = DocShell(world, tmp_path / "operator").use_policy("on-call")
-    assert "stay readable without the key" in administrator.run_commands(read_key_commands())
+    assert "still need the key" in administrator.run_commands(read_key_commands())
     key = playground.get_stack_parameters(world.stack)["SnapshotKeyArn"]
     assert world.fingerprint_machines() == machines
 
@@ -296,7 +296,8 @@ def test_whole_life_with_keys_under_a_service_role(
 
     moved = new_world(playground.with_region("eu-west-1"), name)
     printed = operator.run_commands([f"etcd-resize restore s3://{bucket}/ --region eu-west-1 ClusterSize=1"])
-    assert "this snapshot has a KMS key. The new stack has no SnapshotKeyArn" in " ".join(printed.split())
+    assert "this snapshot has a KMS key" not in " ".join(printed.split())
+    assert "SnapshotKey" in moved.playground.get_outputs(name)
     assert read_test_keys(moved) == {b"kept"}
     operator.run_commands(["etcd-resize delete --yes --region eu-west-1"])
 
