@@ -25,6 +25,7 @@ CONDITION_NOTES = {
     "NamesTheCluster": " The output is absent if the stack has no DNS names.",
     "HasAlarmEmail": " The output is absent without `AlarmEmail`.",
     "WithTls": " The output is absent with `Tls=off`.",
+    "MakesSnapshotKey": " The output is absent if `SnapshotKeyArn` is set.",
 }
 DOCUMENTATION_LINKS = dict.fromkeys(
     ("ReplaceOne", "ReplaceAll"), "../guides/deployment-tools.md#replace-members-without-etcd-resize"

@@ -115,6 +115,16 @@ def test_kms_key_is_created_after_role_has_propagated() -> None:
     assert {"Inside", "CertificatesKey"} <= find_dependencies(TEMPLATE, "Provider"), "so nothing takes longer"
 
 
+def test_key_of_the_snapshots_outlives_the_stack_and_allows_nobody_to_disable_it() -> None:
+    key = TEMPLATE["Resources"]["SnapshotKey"]
+    assert (key["DeletionPolicy"], key["UpdateReplacePolicy"]) == ("Retain", "Retain")
+    assert not find_dependencies(TEMPLATE, "SnapshotKey") & TEMPLATE["Resources"].keys()
+
+    actions = set(re.findall(r"kms:[\w*]+", str(key["Properties"]["KeyPolicy"])))
+    assert "kms:PutKeyPolicy" in actions
+    assert not [action for action in actions if re.search(r"\*|DisableKey$|ScheduleKeyDeletion", action)]
+
+
 def test_no_policy_of_the_function_is_deleted_before_it() -> None:
     kinds = {name: resource["Type"] for name, resource in TEMPLATE["Resources"].items()}
     assert not set(kinds.values()) & {"AWS::IAM::Policy", "AWS::IAM::RolePolicy"}
