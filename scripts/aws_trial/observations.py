@@ -8,8 +8,11 @@ from enum import StrEnum
 
 from etcd_resize_cli.deployment.checks.quota import Usage
 
-CLUSTER_STACK_NAME = "resize-trial"
-"""The name of the trial's cluster, and the prefix of its role, which must not overlap the default prefix ``etcd``."""
+CLUSTER_STACK_NAME = "trial-etcd"
+"""The name of the trial's cluster, and the prefix of its role, which must not overlap the default prefix ``etcd``.
+
+A longer name would exceed the 63 characters of a bucket's name in some regions.
+"""
 INSTANCE_RESOURCE_TYPE, STACK_RESOURCE_TYPE = "AWS::EC2::Instance", "AWS::CloudFormation::Stack"
 
 

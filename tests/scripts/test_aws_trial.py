@@ -136,7 +136,7 @@ def test_trial_cleans_up_after_ctrl_c_during_a_deployment(
     def initialize_with_interruption(account: TrialAccount, _echo: object) -> None:
         def press_ctrl_c_once_the_cluster_exists(line: str) -> None:
             print(line)  # noqa: T201 - pytest shows the output after a failure
-            if account.get_stack_status("resize-trial") in {"CREATE_IN_PROGRESS", "DELETE_IN_PROGRESS"}:
+            if account.get_stack_status("trial-etcd") in {"CREATE_IN_PROGRESS", "DELETE_IN_PROGRESS"}:
                 signal.raise_signal(signal.SIGINT)
 
         initialize(account, press_ctrl_c_once_the_cluster_exists)
@@ -173,18 +173,18 @@ def test_cleanup_keeps_what_others_use_and_continues_after_an_error(account: Tri
     before, resources = list_resources(account), TrialResources(account, print)
     account.create_bucket(resources.bucket, account.region)
     cloudformation.create_change_set(
-        StackName="resize-trial",
+        StackName="trial-etcd",
         ChangeSetName="interrupted",
         ChangeSetType="CREATE",
         TemplateBody=CLUSTER_TEMPLATE,
     )
     cloudformation.create_stack(
-        StackName="resize-trial-probes", TemplateBody=CLUSTER_TEMPLATE, EnableTerminationProtection=True
+        StackName="trial-etcd-probes", TemplateBody=CLUSTER_TEMPLATE, EnableTerminationProtection=True
     )
-    with pytest.raises(PlaygroundError, match="needs the names of these resources: the stack resize-trial,"):
+    with pytest.raises(PlaygroundError, match="needs the names of these resources: the stack trial-etcd,"):
         TrialResources(account, print)
-    assert resources.delete_all() == ["the stack resize-trial-probes"]
-    assert list_resources(account) == sorted([*before, "resize-trial-probes"])
+    assert resources.delete_all() == ["the stack trial-etcd-probes"]
+    assert list_resources(account) == sorted([*before, "trial-etcd-probes"])
 
 
 @pytest.mark.long
@@ -360,7 +360,7 @@ def choose_layout(monkeypatch: pytest.MonkeyPatch, vcpus: int, *, is_allowed: bo
     monkeypatch.setattr(quota, "check_free_plan", lambda *_: "")
     monkeypatch.setattr(quota, "read_vcpu_quota_usage", lambda *_: quota.Usage("eu-west-1", vcpus, 0, 0, 2))
     monkeypatch.setattr(quota, "find_single_vcpu_instance_type", lambda *_: smaller)
-    return capacity.choose_layout(mock.Mock(), "resize-trial")
+    return capacity.choose_layout(mock.Mock(), "trial-etcd")
 
 
 @pytest.mark.parametrize(
@@ -429,8 +429,8 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
             TrialObservations(one_vcpu_types={"t2.small": (2, 2048)}),
         ),
         (
-            TrialObservations(stack_name_tags=["resize-trial-Member1-AB12CD"]),
-            TrialObservations(stack_name_tags=["resize-trial"]),
+            TrialObservations(stack_name_tags=["trial-etcd-Member1-AB12CD"]),
+            TrialObservations(stack_name_tags=["trial-etcd"]),
         ),
         (
             TrialObservations(template_metadata={"ServiceRoleRevision": 20}),
