@@ -32,24 +32,24 @@ def test_role_is_deleted_only_after_the_user_accepts_the_unreadable_regions(
     playground: Playground, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["role"]) == 0
-    role_arn = capsys.readouterr().out.split()[-1]
+    role_arn = capsys.readouterr().out.split()[1]
     assert main(["role", "--delete", "--region", "us-east-1"]) == 1
     regions, *_, advice = capsys.readouterr().err.splitlines()
     assert "eu-west-1" in regions
     assert "us-east-1" not in regions
-    assert advice == "  etcd-resize role --delete --ignore-unreadable-regions --region us-east-1"
+    assert advice == "  etcd-resize role --prefix etcd --delete --ignore-unreadable-regions --region us-east-1"
 
     cloudformation = playground.client("cloudformation")
     cloudformation.create_stack(StackName="dependent", TemplateBody=TEMPLATE, RoleARN=role_arn)
     assert main(shlex.split(advice)[1:]) == 1
     assert "delete them first: dependent in us-east-1" in capsys.readouterr().err
-    assert playground.get_stack_status("etcd-resize-role") == "CREATE_COMPLETE"
+    assert playground.get_stack_status("etcd-resize-role-etcd") == "CREATE_COMPLETE"
 
     cloudformation.delete_stack(StackName="dependent")
     playground.wait_for_stack_operation("dependent")
     assert main(shlex.split(advice)[1:]) == 0
     assert "Warning: the stacks of these regions cannot be listed" in capsys.readouterr().err
-    assert not playground.get_stack_status("etcd-resize-role")
+    assert not playground.get_stack_status("etcd-resize-role-etcd")
 
 
 def test_command_in_a_denied_region_advises_another_region(capsys: pytest.CaptureFixture[str]) -> None:

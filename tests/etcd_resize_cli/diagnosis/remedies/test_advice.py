@@ -103,7 +103,7 @@ def test_denied_creation_of_a_role_names_the_boundary_and_does_not_demand_a_new_
 
 def test_expired_credentials_and_missing_role_permissions_have_advice() -> None:
     expired_message = "The security token included in the request is expired (Service: Ec2, Status Code: 403)"
-    assert "run etcd-resize role, and repeat the change" in look_up_remedy(expired_message).remedy
+    assert "For a new stack, etcd-resize role creates one" in look_up_remedy(expired_message).remedy
     denied_message = (
         "User: arn:aws:sts::1:assumed-role/etcd-resize/AWSCloudFormation is not authorized to perform: s3:X"
     )
