@@ -79,7 +79,7 @@ def test_lost_key_is_reported_and_refuses_a_shrink_until_it_is_turned_off(world:
     assert report.observed.is_key_unusable
     for message in (read_status(world), world.deploy(2).reason):
         assert f"the stack's KMS key {OWN_KEY} is unusable" in message
-        assert "etcd-resize deploy SnapshotKeyArn=off" in message
+        assert "run etcd-resize repair" in message
 
     world.resize(2, SnapshotKeyArn="")
     assert OWN_KEY not in read_status(world)

@@ -16,7 +16,7 @@ from etcd_resize.model.plan import (
 DIVERGED_CAUSE: WaitCause = "diverged"
 """The cause of a wait for a decision about the data of diverged members."""
 WAIT_FOR_KEY = Wait(
-    "key", "the test upload with SnapshotKeyArn has not succeeded, so no member is replaced automatically"
+    "key", "the test upload with the KMS key has not succeeded, so no member is replaced automatically"
 )
 """Without this wait, the stack would refuse the replacement, and the failed update would block all later ones."""
 REFRESH_PARAMETER = "RefreshDays"
