@@ -37,7 +37,9 @@ def test_role_is_deleted_only_after_the_user_accepts_the_unreadable_regions(
     regions, *_, advice = capsys.readouterr().err.splitlines()
     assert "eu-west-1" in regions
     assert "us-east-1" not in regions
-    assert advice == "  etcd-resize role --prefix etcd --delete --ignore-unreadable-regions --region us-east-1"
+    assert (
+        advice == "  etcd-resize role --prefix etcd --delete --ignore-unreadable-regions --region us-east-1"
+    )
 
     cloudformation = playground.client("cloudformation")
     cloudformation.create_stack(StackName="dependent", TemplateBody=TEMPLATE, RoleARN=role_arn)
