@@ -126,6 +126,13 @@ def test_aws_commands_use_existing_operations_and_options() -> None:
         service, operation = words
         model = session.get_service_model(service.replace("s3api", "s3"))
         operations = {xform_name(name, "-"): model.operation_model(name) for name in model.operation_names}
+        if operation == "wait":  # A waiter takes the options of the operation that it polls.
+            waiters = session.get_waiter_model(model.service_name)
+            polled = {
+                xform_name(name, "-"): waiters.get_waiter(name).operation for name in waiters.waiter_names
+            }
+            operation = xform_name(polled[command.split()[3]], "-")
+
         assert operation in operations, f"{page}: {command}"
         shape = operations[operation].input_shape
         parameters = {xform_name(name, "-") for name in (shape.members if shape else {})} | {
