@@ -9,13 +9,14 @@ from typing import NamedTuple
 
 from etcd_resize.planning.recovery.phases import BeginRecovery, PrepareData, TakeFinalSnapshot
 
+VERIFICATION_STEP = "last snapshot: verify and store it"
 STEPS = (
     "start the command, and copy the snapshot inside S3",
     "verify the snapshot, and revoke its leases",
     "check the cluster again, and stage the snapshot",
     "stop etcd",
     "last snapshot: upload the member's database",
-    "last snapshot: verify and store it",
+    VERIFICATION_STEP,
     "start etcd from the snapshot, and add the other members",
     "check the stack, and end the command",
 )

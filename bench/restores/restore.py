@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.baseline import build_cli_command, deploy_baseline, extract_baseline
-from bench.figures.restore_profile import CpuSample, build_profile
+from bench.figures.restore_profile import VERIFICATION_STEP, CpuSample, build_profile
 from bench.figures.results import KMS_KEY_METHOD, SCRIPT_METHOD, STACK_METHOD
 from bench.figures.sampling import rotate_for_round
 from bench.growth import clients
@@ -180,10 +180,14 @@ def _restore_and_profile(target: RestoreTarget, echo: Callable[[str], None]) -> 
     for _, message in log:
         if "[WARNING]" in message:
             echo(message)
+
+    profile = build_profile(start_time, start_time + measurement["seconds"], log, usage.cpu_samples)
+    verification_seconds = profile[VERIFICATION_STEP]["seconds"]
+    echo(f"{target.world.stack}: the saved data was verified and stored in {verification_seconds:.1f} s")
     return measurement | {
         "function_cpu_seconds": sum(usage.cpu_seconds_by_process.values()),
         "function_peak_megabytes": usage.peak_bytes / 1024**2,
-        "profile": build_profile(start_time, start_time + measurement["seconds"], log, usage.cpu_samples),
+        "profile": profile,
         "log": [f"{logged_at - start_time:.1f} s: {message[:200]}" for logged_at, message in log],
     }
 

@@ -52,7 +52,7 @@ from playground.server.iam.call_log import CallLogMiddleware
 from playground.server.route53 import hosted_zones
 from playground.server.route53.resolver import Resolver
 from playground.server.route53.slow_dns import Propagation
-from playground.server.s3 import encryption, objects
+from playground.server.s3 import encryption, objects, parts
 from playground.server.s3.large_responses import LargeResponseMiddleware
 
 MachineFactory = Callable[[Path, LaunchSpec], BootableMachine]
@@ -97,7 +97,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     function_logs.prevent_log_group_recreation()
     objects.allow_cross_account_copy()
     workers.patch_lambda_error_types()
-    objects.add_checksums_to_copied_parts()
+    parts.install_part_copies()
     encryption.install_encryption()
     kms.install_key_deletion(control_dir)
     secrets_manager.patch_create_secret_and_put_secret_value()
