@@ -231,17 +231,19 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
     (bucket_policy_commands,) = read_command_blocks("docs/guides/snapshots.md")[
         "Restrict who can read the copies"
     ]
+    (key_policy_commands,) = read_command_blocks("docs/guides/snapshots.md")["A bucket in another account"]
     (restore_commands,) = read_command_blocks("docs/incidents/lost-region.md")["Lost region"]
     lost = new_world(playground, "far")
     desk = DocShell(lost, tmp_path / "desk")
     substitutions = {"123456789012": playground.client("sts").get_caller_identity()["Account"]}
     substitutions |= {"role/on-call": "role/far-on-call", "role/etcd*": "role/far*"}
-    desk.run_commands(
-        ["export AWS_ACCESS_KEY_ID=222222222222", *create_bucket_commands, *bucket_policy_commands],
-        substitutions,
+    commands = [*create_bucket_commands, *bucket_policy_commands, *key_policy_commands]
+    printed = desk.run_commands(
+        ["export AWS_ACCESS_KEY_ID=222222222222", *commands, 'echo "$key"'], substitutions
     )
+    copy_key = printed.split()[-1]
     lost.resize(1)
-    desk.run_commands([deploy_command])
+    desk.run_commands([f"key={copy_key}", deploy_command])
     client = StaticClient(lost, tmp_path / "client")
     client.run_etcdctl(lost, "put", "k", "before")
     desk.run_commands([snapshot_command])
