@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -12,6 +14,7 @@ from etcd_resize.aws import PROVIDER_TAG, format_tags
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import resource_inventory
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY
@@ -245,3 +248,40 @@ def test_a_deleted_metric_filter_is_noticed(
     account.responses["describe_metric_filters"] = answer
     missing = resource_inventory.take_inventory(account.connect(), ROOT_STACK).missing
     assert [part.logical_id for part in missing] == (["FailedSteps"] if is_missing else [])
+
+
+@pytest.mark.parametrize(
+    ("state", "text", "is_recreated"),
+    [
+        ("Disabled", "is disabled, so no snapshot can be read or stored", False),
+        ("PendingDeletion", "and the snapshots with it", False),
+        (None, "its snapshots cannot be read", True),
+    ],
+)
+def test_lost_snapshot_key_is_left_to_a_repair(
+    account: FakeAccount, state: str | None, text: str, *, is_recreated: bool
+) -> None:
+    key = ResourceRecord(resource_inventory.KMS_KEY_TYPE, "1234")
+    account.cloudformation.add_stack(ROOT_STACK.id, resources={"SnapshotKey": key})
+    description = {"KeyMetadata": {"KeyState": state, "DeletionDate": datetime(2030, 1, 1, tzinfo=UTC)}}
+    account.responses["describe_key"] = description if state else build_error("NotFoundException")
+
+    inventory = resource_inventory.take_inventory(account.connect(), ROOT_STACK)
+
+    problems = inventory.list_problems(ROOT_STACK.status)
+    assert text in problems[0].text
+    assert {problem.command for problem in problems} == {REPAIR_COMMAND}
+    assert [resource.logical_id for resource in inventory.missing] == ["SnapshotKey"] * is_recreated
+
+
+def test_template_without_the_snapshot_key_keeps_the_old_arn_everywhere() -> None:
+    """An empty ID would make the first update of a repair fail, or take the key from the bucket."""
+    template = release_files.load_template()
+    references = json.dumps(template, default=str).count("${SnapshotKey}")
+
+    reduced = missing_resources.remove_resources_from_template(
+        template, {"SnapshotKey"}, {"SnapshotKey": "1234"}
+    )
+
+    assert "SnapshotKey" not in reduced["Resources"]
+    assert json.dumps(reduced, default=str).count(':key/1234"') == references > 0
