@@ -87,7 +87,9 @@ def test_lost_key_is_reported_and_refuses_a_shrink_until_it_is_turned_off(world:
 
 def test_status_warns_if_the_bucket_no_longer_applies_the_key(world: SimulatedStack) -> None:
     world.bucket.s3.default_key = ""
-    assert f"not with the stack's KMS key {OWN_KEY}" in read_status(world)
+    status = read_status(world)
+    assert f"not with the stack's KMS key {OWN_KEY}" in status
+    assert "run etcd-resize deploy SnapshotKeyArn=off and then" in status, status
 
 
 def test_survivor_repairs_the_cluster_without_the_key(world: SimulatedStack) -> None:
