@@ -20,9 +20,7 @@ USED_BY_LAMBDA = (
 UNUSED_PERMISSIONS = {
     ("logs:CreateLogStream", ""): "Lambda writes the log with the role, not by a call of the function",
     ("logs:PutLogEvents", ""): "the same",
-    ("s3:AbortMultipartUpload", "/*/snapshots/*"): "only when an upload of more than 8 MiB breaks off",
-    ("s3:AbortMultipartUpload", "/may/snapshots/*"): "the same",
-    ("s3:AbortMultipartUpload", "/*/restore/*"): ONLY_FOR_RECOVERY,
+    ("s3:AbortMultipartUpload", "/may/snapshots/*"): "only when an upload of more than 8 MiB breaks off",
     ("s3:GetObject", "/*/snapshots/*"): ONLY_FOR_RECOVERY,
     ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
     ("s3:PutObject", "/_logs/requested/*"): "only for etcd-resize logs, in a presigned URL",
@@ -31,10 +29,6 @@ UNUSED_PERMISSIONS = {
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
     ("ec2:StopInstances", ""): ONLY_FOR_RECOVERY,
     ("ec2:GetConsoleOutput", ""): "only when an instance does not answer",
-    (
-        "cloudformation:DescribeStacks",
-        "-Member*",
-    ): "only if the stored settings lack the replacement markers",
     ("cloudformation:ListStackResources", ""): "only when an update adds a resource to an existing stack",
     (
         "ec2:ModifyNetworkInterfaceAttribute",
@@ -88,10 +82,8 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
         fencing = (
             {("ec2:DescribeInstanceStatus", "")} if name == "Health" else set()
         )  # Only after a recovery.
-        # These are for SnapshotKeyArn. The provider's also cover the key of the certificates.
-        keys = {grant for grant in granted if grant[1] == "key/*" and name != "Provider"}
-        if name == "Inside":  # It encrypts each snapshot with the key that a new stack creates.
-            keys.discard(("kms:GenerateDataKey", "key/*"))
+        # The functions that write snapshots use their key. The others need it only for stored objects.
+        keys = {grant for grant in granted if grant[1] == "key/*" and name not in {"Provider", "Inside"}}
         expected = UNUSED_PERMISSIONS.keys() & (granted - lookups) | retries | fencing | keys
         differences[name] = unused ^ expected
     assert {name: grants for name, grants in differences.items() if grants} == {}
