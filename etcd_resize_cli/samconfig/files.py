@@ -26,6 +26,7 @@ SUFFIXES = (".toml", ".yaml", ".yml")
 SECTIONS = ("global", "deploy")
 """The sections that ``sam deploy`` reads. A setting of the second replaces that of the first as a whole."""
 OVERRIDES_KEY = "parameter_overrides"
+TAGS_KEY = "tags"
 MAX_YAML_NODES = 30_000
 """How many names and values a YAML file can have once its aliases are expanded."""
 MAX_INCLUSIONS = 100
@@ -48,6 +49,10 @@ class Environment:
     indentation: str = ""
     """The spaces before ``parameter_overrides`` in the file."""
 
+    def get_setting(self, key: str) -> object:
+        """Return a setting as the file has it, or None if it is absent."""
+        return self.sections[self.find_section(key)].get(key)
+
     def get_text(self, key: str) -> str:
         """Return a setting like ``stack_name``, or an empty string if it is absent."""
         return self.parse_setting(key, _parse_text)
@@ -59,13 +64,13 @@ class Environment:
     def parse_setting(self, key: str, parse: Callable[[object], Value]) -> Value:
         """Parse a setting, which is None if it is absent. Raise CommandError if ``parse`` rejects it."""
         try:
-            return parse(self.sections[self._find_section(key)].get(key))
+            return parse(self.get_setting(key))
         except (ValueError, RecursionError) as error:  # Aliases and inclusions can nest deeply.
             raise CommandError(f"cannot use {self.describe_location(key)}: {error}") from error
 
     def describe_location(self, key: str) -> str:
         """Return the name of a setting, with its section and its file."""
-        return f"{key} in [{self.name}.{self._find_section(key)}.parameters] of {self.file}"
+        return f"{key} in [{self.name}.{self.find_section(key)}.parameters] of {self.file}"
 
     def format_overrides_line(self, parameters: Mapping[str, str]) -> str:
         """Return the line that sets these parameters in the file."""
@@ -75,7 +80,8 @@ class Environment:
         sequence = yaml.safe_dump(items, default_flow_style=True, default_style='"', width=math.inf)
         return f"{self.indentation}{OVERRIDES_KEY}: {sequence.rstrip()}"
 
-    def _find_section(self, key: str) -> str:
+    def find_section(self, key: str) -> str:
+        """Return the section from which sam takes a setting, or ``deploy`` if the setting is absent."""
         return next((name for name in reversed(SECTIONS) if key in self.sections[name]), SECTIONS[-1])
 
 

@@ -1,12 +1,14 @@
-"""Render an environment of a samconfig file, or add its missing settings to a file and keep the user's comments."""
+"""Render an environment of a samconfig file, or write settings into a file and keep the user's comments."""
 
 from __future__ import annotations
 
 import codecs
 import os
 import shutil
+import stat
+import sys
 import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -18,7 +20,7 @@ from tomlkit.items import Table
 
 from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.samconfig import values
+from etcd_resize_cli.samconfig import toml_text, values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, SECTIONS, Environment, resolve_overrides
 
 Settings = Mapping[str, str | bool | list[str]]
@@ -168,36 +170,96 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
 
     The file is replaced atomically. Raise CommandError, and leave it unchanged, if its layout cannot be preserved.
     """
+
+    def add_settings(text: str) -> str:
+        if OVERRIDES_KEY in changes:
+            text = _remove_placeholder(text, name)
+        for section, settings in group_by_section(changes).items():
+            text = _add_settings(text, name, section, settings)
+        return text
+
+    _edit_file(file, add_settings, advice="leave out --save, and copy the settings")
+
+
+def save_edits(environment: Environment, edits: Sequence[tuple[str, object]]) -> None:
+    """Give settings of an existing environment new values, in the section from which sam reads them.
+
+    ``edits`` holds the key and the whole value of a setting after each small change, because a string keeps its line
+    breaks only outside the changed part. Raise CommandError, and leave the file unchanged, if it cannot be edited.
+    """
+    if environment.file.suffix != ".toml":
+        raise CommandError(f"{environment.file} is not a TOML file")
+
+    def apply_edits(text: str) -> str:
+        for key, value in edits:
+            section = environment.find_section(key)
+            settings = tomllib.loads(text).get(environment.name, {}).get(section, {}).get("parameters", {})
+            if key in settings:
+                text = toml_text.replace_value(text, (environment.name, section, "parameters", key), value)
+            else:
+                text = _add_settings(text, environment.name, section, {key: value})
+        return text
+
+    _edit_file(environment.file, apply_edits, advice="edit it by hand")
+
+
+def _edit_file(file: Path, edit: Callable[[str], str], *, advice: str) -> None:
+    """Apply ``edit`` to the text of a file, which need not exist. ``advice`` tells the user what to do instead."""
     path = file.resolve()
-    content = path.read_bytes() if path.exists() else b""
+    try:
+        content = path.read_bytes() if path.exists() else b""
+    except OSError as error:
+        raise CommandError(f"cannot read {file}: {error.strerror}") from error
 
     if content.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         raise CommandError(
             f"{file} begins with a byte order mark, which sam cannot read: save it as UTF-8 without a BOM"
         )
-    if path.exists() and not os.access(path, os.W_OK):  # A rename would replace it regardless of its mode.
-        raise CommandError(
-            f"{file} is read-only: make it writable, or leave out --save, and copy the settings"
-        )
+    if path.exists() and _is_read_only(path):  # A rename would replace it regardless of its mode.
+        raise CommandError(f"{file} is read-only: make it writable, or {advice}")
 
     try:
-        text = content.decode().replace("\r\n", "\n")
-        if OVERRIDES_KEY in changes:
-            text = _remove_placeholder(text, name)
-        for section, settings in group_by_section(changes).items():
-            text = _add_settings(text, name, section, settings)
+        original = content.decode()
+        edited = edit(original.replace("\r\n", "\n"))
     except (TOMLKitError, ValueError) as error:
-        raise CommandError(f"cannot edit {file}: {error}. Leave out --save, and copy the settings") from error
+        raise CommandError(f"cannot edit {file}: {error}. {advice.capitalize()}") from error
 
+    try:
+        _replace_file(path, toml_text.restore_line_ends(original, edited).encode())
+    except OSError as error:
+        raise CommandError(f"cannot write {file}: {error.strerror}") from error
+
+
+def _is_read_only(path: Path) -> bool:
+    """Return whether the user may not write a file, or has protected it. ``os.access`` ignores the mode for root."""
+    write_bits = stat.S_IWUSR | stat.S_IWGRP | stat.S_IWOTH
+    return not (os.access(path, os.W_OK) and path.stat().st_mode & write_bits)
+
+
+def _replace_file(path: Path, content: bytes) -> None:
+    """Replace or create a file atomically. It keeps its mode, and also its owner if the user may set that."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        temporary.write_text(text, encoding="utf-8", newline="\r\n" if b"\r\n" in content else "\n")
+        temporary.touch(mode=0o600 if path.exists() else 0o666)
+        with temporary.open("wb") as stream:
+            stream.write(content)
+            stream.flush()
+            os.fsync(stream.fileno())
+
         if path.exists():
+            _copy_owner(path, temporary)
             shutil.copymode(path, temporary)
         temporary.replace(path)
-    except OSError as error:
+    finally:
         temporary.unlink(missing_ok=True)
-        raise CommandError(f"cannot write {file}: {error.strerror}") from error
+
+
+def _copy_owner(source: Path, target: Path) -> None:
+    """Give a file the group and the owner of another, as far as the user may. Windows has neither."""
+    if sys.platform != "win32":
+        with suppress(OSError):
+            os.chown(target, -1, source.stat().st_gid)
+            os.chown(target, source.stat().st_uid, -1)
 
 
 def _remove_placeholder(text: str, name: str) -> str:
@@ -218,7 +280,7 @@ def _merge_sections(environment: Environment | None) -> dict[str, object]:
     return {key: value for section in sections for key, value in section.items()}
 
 
-def _add_settings(text: str, name: str, section: str, settings: Settings) -> str:
+def _add_settings(text: str, name: str, section: str, settings: Mapping[str, object]) -> str:
     """Return a TOML document with these settings. Raise ValueError if any other value would change."""
     document = tomlkit.parse(text)
     expected = tomllib.loads(text)
@@ -248,7 +310,7 @@ def _add_settings(text: str, name: str, section: str, settings: Settings) -> str
     return result
 
 
-def _insert_after_last_key(table: Any, settings: Settings) -> None:
+def _insert_after_last_key(table: Any, settings: Mapping[str, object]) -> None:
     """Add settings to a table, above the comments at its end, which describe the next table."""
     body = table.value.body if isinstance(table, Table) else []
     trailing_lines: list[Any] = []

@@ -1,0 +1,214 @@
+"""Save a stack's parameters and tags in the user's samconfig file, so that the next ``sam deploy`` keeps them.
+
+The stack has already changed when these functions run. They therefore report a problem with the file, and never raise.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.samconfig import editing, selection, values, writer
+from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment, read_environments
+
+NEVER_ADDED_PATTERN = re.compile(r"BaseUserData|EtcdRelease|RestoreFrom|RestoreLeases|Members|Replace\d+")
+"""The parameters that are updated where the file lists them, but never added.
+
+The first two can hold a secret. A stale value of the others would restore old data, or replace a member again.
+"""
+_ACCOUNT_PATTERN = re.compile(r":(\d{12}):")
+"""The ID of the account in an ARN."""
+
+
+@dataclass(frozen=True)
+class SaveReport:
+    """The result of saving values in one environment."""
+
+    notes: tuple[str, ...] = ()
+    """The lines that say what was saved, and what was left out on purpose."""
+    warnings: tuple[str, ...] = ()
+    """The values that could not be saved, and how the user can add them."""
+
+    def show(self, echo: Callable[[str], None]) -> None:
+        """Print the notes with ``echo``, and the warnings to standard error."""
+        for note in self.notes:
+            echo(note)
+        for warning in self.warnings:
+            print(warning, file=sys.stderr)
+
+
+def find_proven_environments(
+    stack: Stack, options: GlobalOptions, region: str, *, previous_role: str = ""
+) -> list[Environment]:
+    """Return the environments that provably deploy this stack, in the file that the command reads anyway.
+
+    ``previous_role`` is the ARN of the service role that the stack had before its latest change.
+    """
+    file, _ = selection.get_environment_location(options)
+    try:
+        environments = read_environments(file).values()
+    except CommandError:  # A missing file is normal, and each command has already reported a broken one.
+        return []
+
+    roles = {stack.options.get("RoleARN", ""), previous_role} - {""}
+    proven = []
+    for environment in environments:
+        with suppress(CommandError):  # A setting that cannot be parsed proves nothing.
+            if _deploys_stack(environment, stack, roles, region, selection.get_profile(options)):
+                proven.append(environment)
+    return proven
+
+
+def names_other_account(environment: Environment, stack: Stack) -> bool:
+    """Return whether the environment's role belongs to another account than the stack."""
+    return len(set(_ACCOUNT_PATTERN.findall(f"{stack.id} {environment.get_text('role_arn')}"))) > 1
+
+
+def _deploys_stack(
+    environment: Environment, stack: Stack, roles: Collection[str], region: str, profile: str
+) -> bool:
+    """Return whether an environment identifies the stack. A name alone can stand for a stack in any account."""
+    if (
+        environment.get_text("stack_name") != stack.name
+        or environment.get_text("region") not in {"", region}
+        or environment.get_text("profile") not in {"", profile}
+        or names_other_account(environment, stack)
+    ):
+        return False
+
+    if environment.get_text("region") and environment.get_text("role_arn") in roles:
+        return True
+    return stack.parameters.has_vpc and environment.parse_overrides().get("VpcId") == stack.parameters.vpc_id
+
+
+def save_in_environment(
+    environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str] | None = None
+) -> SaveReport:
+    """Write those of the parameters and tags that an environment lacks, or sets to another value.
+
+    The environment must come from ``find_proven_environments``. ``AutomaticReplacement`` is never written, and the
+    parameters of ``NEVER_ADDED_PATTERN`` are only updated. The report names those that are left out.
+    """
+    try:
+        listed = environment.parse_overrides() if parameters else {}
+        own_names = environment.parse_setting(OVERRIDES_KEY, editing.list_own_parameters) if listed else set()
+        listed_tags = environment.parse_setting(TAGS_KEY, values.parse_tags) if tags else {}
+    except CommandError as error:
+        names = _format_names(parameters, tags or {})
+        return SaveReport(warnings=(f"Warning: {error}\nCheck that the next sam deploy keeps {names}",))
+
+    differing = {name: value for name, value in parameters.items() if listed.get(name) != value}
+    omitted = [name for name in differing if not _may_write(name, own_names)]
+    new_parameters = {name: value for name, value in differing.items() if name not in omitted}
+    new_tags = {name: value for name, value in (tags or {}).items() if listed_tags.get(name) != value}
+
+    report = _write_values(environment, new_parameters, new_tags)
+
+    notes = list(report.notes)
+    warnings = list(report.warnings)
+    if omitted:
+        notes.append(
+            f"Not saved in {_describe_environment(environment)}, because such a value can be secret, or do harm once"
+            f" it is stale: {', '.join(omitted)}"
+        )
+    if included := [name for name in omitted if name in listed and name not in own_names]:
+        warnings.append(
+            f"Warning: {environment.describe_location(OVERRIDES_KEY)} includes a file that sets"
+            f" {', '.join(included)}, so the next sam deploy will undo this change. To keep it, update that file."
+        )
+    return SaveReport(tuple(notes), tuple(warnings))
+
+
+def _may_write(name: str, own_names: Collection[str]) -> bool:
+    """Return whether a parameter may be written into an environment that itself lists ``own_names``."""
+    if name == AUTOMATIC_REPLACEMENT_PARAMETER:
+        return False
+    return name in own_names or not NEVER_ADDED_PATTERN.fullmatch(name)
+
+
+def _write_values(
+    environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str]
+) -> SaveReport:
+    """Write all values that sam can read back, in one replacement of the file."""
+    edits: list[tuple[str, object]] = []
+    saved_parameters = {}
+    saved_tags = {}
+
+    setting = environment.get_setting(OVERRIDES_KEY)
+    for name, value in parameters.items():
+        with suppress(ValueError):
+            setting = editing.set_parameter(setting, name, value, may_add=_may_write(name, ()))
+            edits.append((OVERRIDES_KEY, setting))
+            saved_parameters[name] = value
+
+    setting = environment.get_setting(TAGS_KEY)
+    for name, value in tags.items():
+        with suppress(ValueError):
+            setting = editing.set_tag(setting, name, value)
+            edits.append((TAGS_KEY, setting))
+            saved_tags[name] = value
+
+    notes = []
+    warnings = []
+    if edits:
+        names = _format_names(saved_parameters, saved_tags)
+        try:
+            writer.save_edits(environment, edits)
+            notes.append(f"Saved in {_describe_environment(environment)}: {names}")
+        except CommandError as error:
+            warnings.append(f"Warning: this command could not save {names}: {error}")
+            warnings.extend(_describe_manual_edits(environment, saved_parameters, saved_tags))
+
+    unsaved_parameters = [name for name in parameters if name not in saved_parameters]
+    unsaved_tags = [name for name in tags if name not in saved_tags]
+    if names := _format_names(unsaved_parameters, unsaved_tags):
+        warnings.append(
+            f"Warning: this command could not save {names}: sam would read another value from"
+            f" {_describe_environment(environment)}. The next sam deploy can undo this change."
+        )
+    return SaveReport(tuple(notes), tuple(warnings))
+
+
+def _describe_manual_edits(
+    environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield the lines that the user must put into a file that the command cannot edit."""
+    if parameters:
+        listed = environment.parse_overrides()
+        if undone := [name for name in parameters if name in listed]:
+            risk = f"also sets {', '.join(undone)}, so the next sam deploy"
+        else:
+            risk = f"lacks {', '.join(parameters)}, so sam deploy --guided"
+        yield (
+            f"Warning: {environment.file} {risk} will undo this change. To keep it, commit this line as"
+            f" {environment.describe_location(OVERRIDES_KEY)}:\n"
+            f"{environment.format_overrides_line({**listed, **parameters})}"
+        )
+
+    if tags:
+        all_tags = {**environment.parse_setting(TAGS_KEY, values.parse_tags), **tags}
+        separator = " =" if environment.file.suffix == ".toml" else ":"
+        with suppress(CommandError):  # The previous warning has named the tags.
+            items = json.dumps(writer.format_tags(all_tags), ensure_ascii=False)
+            yield (
+                "Warning: the next sam deploy will undo the change of the tags. To keep it, commit this line as"
+                f" {environment.describe_location(TAGS_KEY)}:\n{environment.indentation}{TAGS_KEY}{separator} {items}"
+            )
+
+
+def _describe_environment(environment: Environment) -> str:
+    return f"the environment {environment.name} of {environment.file}"
+
+
+def _format_names(parameters: Collection[str], tags: Collection[str]) -> str:
+    """Join the names of parameters and tags. Values are left out, because they can be long or confidential."""
+    return ", ".join([*parameters, *(f"the tag {format_name(name)}" for name in tags)])
