@@ -253,7 +253,8 @@ def _list_permissions_for_resource_operation(
 def _list_handler_actions(resource_type: str, operation: str, names: Mapping[str, str]) -> list[str]:
     """Return the IAM actions of a resource's handler. A new key without tags needs no permission to tag it."""
     actions = list(REQUIRED_PERMISSIONS.get(resource_type, {}).get(operation, ()))
-    has_tags = any(key.startswith(TAG_KEY_PREFIX) for key in names)
+    tags = [key.removeprefix(TAG_KEY_PREFIX) for key in names if key.startswith(TAG_KEY_PREFIX)]
+    has_tags = any(not tag.startswith("aws:") for tag in tags)
     if resource_type == KEY_TYPE and operation == "create" and not has_tags:
         actions.remove("kms:TagResource")
     return actions

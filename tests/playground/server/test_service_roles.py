@@ -109,4 +109,4 @@ def test_policy_of_a_new_key_cannot_allow_its_tags(playground: Playground) -> No
     stack.put_policy("Allow", "kms:CreateKey")
     assert stack.add_key(**key, Tags=format_tags({"team": "orders"})) == "UPDATE_ROLLBACK_COMPLETE"
     assert "kms:TagResource" in playground.get_failure_reason("keyed")
-    assert stack.add_key(**key) == "UPDATE_COMPLETE"
+    assert stack.add_key(**key) == "UPDATE_COMPLETE", playground.get_failure_reason("keyed")
