@@ -111,7 +111,9 @@ def test_snapshot_of_an_update_from_the_last_release_restores_after_its_rollback
     administrator = DocShell(world, tmp_path / "administrator")
     released = install_released_command(release, tmp_path / "released")
     role_command = f"{released} role --prefix {prefix}" if prefix else f"{released} role"
-    administrator.run_verbatim([role_command, f"{role_command} --policy on-call > policy.json"])
+    administrator.run_verbatim(
+        [role_command, f"{role_command} --stack {name} --policy on-call > policy.json"]
+    )
     request.addfinalizer(lambda: administrator.run_verbatim([f"{role_command} --delete"]))
     create_role(
         playground, f"{name}-on-call", json.loads((administrator.folder / "policy.json").read_bytes())
