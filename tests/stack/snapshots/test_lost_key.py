@@ -75,7 +75,10 @@ def test_repair_and_delete_keep_the_data_although_the_key_is_lost(
     status = run("etcd-resize status || true")
     assert "and the snapshots with it" in status
     assert re.search("Next: etcd-resize (--stack lostkey )?repair", status), status
-    assert "and the snapshots with it. Run etcd-resize repair" in run("! etcd-resize delete --yes")
+    refusal = run("! etcd-resize delete --yes")
+    assert re.search(r"and the snapshots with it\. Run etcd-resize (--stack lostkey )?repair", refusal), (
+        refusal
+    )
     assert "is fine" in run("etcd-resize repair --yes")
 
     lost_key = delete_key(world)
