@@ -34,6 +34,7 @@ def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]
     folder = tmp_path_factory.mktemp("account")
     with Playground(folder, network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()) as running:
         install_shared_build(running, tmp_path_factory)
+        running.package()
         yield running
 
 
