@@ -69,6 +69,7 @@ def test_no_program_of_a_member_uses_files_outside_of_its_machine(data: bytes) -
         *("/dev/null", "/proc/", "/proc/meminfo", "/proc/net/tcp", "/proc/net/tcp6", "/lib/"),
         *("/proc/mounts", "/proc/uptime", "/proc/sys/kernel/random/uuid", "/dev/zero"),
         *("/proc/self/oom_score_adj", "/dev/fd/3"),
+        "/org/freedesktop/login1",  # This is a path on D-Bus.
     }
 
 

@@ -13,7 +13,7 @@ from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance import member_logs
-from etcd_resize.model.instance_status import LEGACY_PROTOCOL, READY, SIGNED_PROTOCOL, UNKNOWN, InstanceStatus
+from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.maintenance import log_keys
 from etcd_resize.model.membership import Identity
 from etcd_resize_cli.release_files import load_template
@@ -47,7 +47,7 @@ def request_log(world: FakeStack, status: InstanceStatus, **fields: object) -> d
 def test_log_is_uploaded_without_a_quorum(uploads: list[tuple[str, str, int]]) -> None:
     world = create_cluster()
     world.etcd.down = {member.id for member in world.etcd.members}
-    (log,) = request_log(world, InstanceStatus(READY, protocol=SIGNED_PROTOCOL))["Logs"]
+    (log,) = request_log(world, InstanceStatus(READY))["Logs"]
     assert log["Key"].startswith("_logs/requested/etcd/etcd-2/")
     assert uploads == [("etcd-2", world.bucket.presign_put(log["Key"]), 2)]
 
@@ -57,7 +57,6 @@ def test_log_is_uploaded_without_a_quorum(uploads: list[tuple[str, str, int]]) -
     [
         (InstanceStatus(), "does not answer, so its log cannot be read"),
         (InstanceStatus(UNKNOWN), "gives an answer that is not understood"),
-        (InstanceStatus(READY, protocol=LEGACY_PROTOCOL), "was launched by an earlier release"),
     ],
 )
 def test_instance_that_cannot_upload_is_reported_without_an_error(

@@ -11,7 +11,7 @@ import pytest
 
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.model.instance_status import FAILED, READY, SIGNED_PROTOCOL, UNKNOWN, InstanceStatus
+from etcd_resize.model.instance_status import FAILED, READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING
 from tests.support.account.advice import find_advice
 from tests.support.account.damaged_cluster import DamagedCluster
@@ -211,7 +211,7 @@ def test_deleted_files_from_before_an_outage_prevent_the_reboot(parameters: dict
 
 @pytest.mark.parametrize(
     "status",
-    [InstanceStatus(UNKNOWN), InstanceStatus(FAILED), InstanceStatus(READY, protocol=SIGNED_PROTOCOL)],
+    [InstanceStatus(UNKNOWN), InstanceStatus(FAILED), InstanceStatus(READY)],
     ids=["incomplete", "failed", "without-systemd"],
 )
 def test_answer_that_says_nothing_about_the_files_does_not_permit_the_reboot(status: InstanceStatus) -> None:

@@ -15,7 +15,13 @@ from tests.support.fakes.recovery.recovery_steps import count_writes, create_sta
 from tests.support.fakes.stacks.stack import FakeStack
 
 ERROR = "x509: malformed tbs certificate"
-CRASH_LOOP = {"restarts": 3, "fatal_error": ERROR, "last_message": ERROR}
+RESTARTING = {
+    "unit_state": "activating",
+    "etcd_uptime_seconds": None,
+    "fatal_error": ERROR,
+    "last_message": ERROR,
+}
+CRASH_LOOP = {**RESTARTING, "restarts": 3}
 DELAY_SECONDS = 60
 
 
@@ -44,7 +50,7 @@ def delay_first_start(monkeypatch: pytest.MonkeyPatch, world: FakeStack, evidenc
     monkeypatch.setattr(world, "get_statuses", report_evidence)
 
 
-@pytest.mark.parametrize("evidence", [CRASH_LOOP, {"joined": True, "exit_count": 3, "last_message": ERROR}])
+@pytest.mark.parametrize("evidence", [CRASH_LOOP, {**RESTARTING, "joined": True, "exit_count": 3}])
 def test_etcd_that_keeps_exiting_fails_the_creation_with_its_error(
     monkeypatch: pytest.MonkeyPatch, evidence: Mapping[str, Any]
 ) -> None:

@@ -26,7 +26,7 @@ from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.stacks.failure_scenarios import format_problems
 from tests.support.fakes.stacks.stack import FakeStack
 
-MEMBER_CONTENTS = KeyspaceSummary(revision=100, keys=7, hash=1234, compact_revision=50)
+MEMBER_CONTENTS = KeyspaceSummary(revision=100, keys=7)
 MAX_CHECK_AGE_SECONDS = MAX_CHECK_AGE_HOURS * 3600.0
 USER_CHECKSUM = "ab" * 32
 
@@ -35,7 +35,6 @@ USER_CHECKSUM = "ab" * 32
     ("changed", "message"),
     [
         ({}, ""),
-        ({"hash": 0, "compact_revision": -2}, ""),  # Release 0.8 stored a hash, which is no longer compared.
         ({"keys": 6}, "it has 6 keys at revision 100, and its member had 7"),
         ({"revision": 99, "keys": 6}, "it ends at revision 99, and its member had reached 100"),
     ],

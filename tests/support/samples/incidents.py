@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.instance_status import UNREACHABLE
 from etcd_resize.model.probes.key_values import encode_key
 from etcd_resize.model.recovery.key_history import Deletion, KeyChanges, KeyGroup, Moment, SnapshotHistory
 from etcd_resize.model.recovery.prefix_restore import (
@@ -127,7 +128,9 @@ def show_broken_network() -> str:
 
 
 def show_unknown_quorum() -> str:
-    return read_findings_after(failure_scenarios.lose_quorum, "see no quorum", "^Next:")
+    return read_findings_after(
+        lambda world: world.stop_etcd(2, 3, state=UNREACHABLE), "see no quorum", "^Next:"
+    )
 
 
 def show_starved_member() -> str:
