@@ -116,6 +116,7 @@ def _add_user_with_certificate(
     """
     application = Application(account, stack, user.name)
     application.dry_run_certificate_issuance("add")
+    _require_new_user(account, stack, user)
     store = application.choose_certificate_store(user.folder, user.secret)
 
     with store.reserve(application.describe_private_key_conflict):
@@ -129,6 +130,23 @@ def _add_user_with_certificate(
             raise
 
     return [*notes, certificate_note], store.install_path
+
+
+def _require_new_user(account: Account, stack: Stack, user: NewUser) -> None:
+    """Raise CommandError if the user exists and lacks only its certificate, as after a restore into a new stack."""
+    if user.name not in send_request(account, stack, operations.ListUsers())["Users"]:
+        return
+
+    command = ["etcd-resize", "client", "add", user.name]
+    if user.folder:
+        command += ["--folder", str(user.folder)]
+    if user.secret:
+        command += ["--secret", user.secret]
+
+    raise CommandError(
+        f"the user {user.name} exists, and keeps its password and its permissions. To issue only its certificate, run"
+        f" {format_command(*command)}"
+    )
 
 
 def _create_etcd_user(account: Account, stack: Stack, user: NewUser, password: str) -> list[str]:

@@ -111,7 +111,9 @@ def delete_cluster(
         print(advice)
     if global_options.stack is None and _is_role_selected_by_name(account, stack):
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
-    saved_data.print_restore_command(account, stack, options, has_survivors=has_survivors)
+
+    recreation = saved_data.report_saved_data(account, stack, has_survivors=has_survivors)
+    saved_data.print_restore_command(recreation, options)
 
 
 def _is_role_selected_by_name(account: Account, stack: Stack) -> bool:

@@ -97,11 +97,11 @@ def get_parameter_defaults() -> dict[str, str]:
 
 
 def list_non_default_parameters(values: Mapping[str, str], ignored: Collection[str]) -> list[str]:
-    """Return ``NAME=VALUE`` for each parameter that differs from its default, unless it is empty or ``ignored``."""
+    """Return ``NAME=VALUE`` for each parameter that differs from its default, unless it is ``ignored``."""
     return [
         f"{name}={values[name]}"
         for name, default in get_parameter_defaults().items()
-        if name not in ignored and values.get(name, "") not in {"", default}
+        if name not in ignored and values.get(name, default) != default
     ]
 
 

@@ -23,6 +23,7 @@ from etcd_resize.aws import (
 )
 from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.added_resources import list_undeclared_resources
 from etcd_resize_cli.cloud.cloudformation.stacks import (
@@ -196,8 +197,8 @@ def delete_role(
     prefix: str = "",
     ignore_unreadable_regions: bool = False,
     global_options: str = "",
-) -> None:
-    """Delete the service role and its stack.
+) -> str:
+    """Delete the service role and its stack, and return the command that creates the same role again.
 
     Raise CommandError while any stack, even a nested one, uses the role or its boundary, because that stack could no
     longer be changed or deleted. A region whose stacks cannot be listed may contain such a stack, so it also prevents
@@ -233,7 +234,25 @@ def delete_role(
     role_account = account.with_region(role.region)
     with denials.skip_on_error("check for resources of your own"):
         _require_no_added_resources(role_account, role.stack_id, prefix)
+
+    arguments = _list_creation_arguments(role_account, role)
     _delete_role_stack(role_account, role.stack_id)
+    return f"{command} {format_command(*arguments)}".rstrip()
+
+
+def _list_creation_arguments(account: Account, role: ServiceRole) -> list[str]:
+    """Return the parameters and the tags that the user has given to a role. All parameters are empty by default."""
+    stack = find_stack(account, role.stack_id)
+    if stack is None:
+        return []
+
+    assignments = [
+        f"{name}={value}"
+        for name, value in stack.parameters.items()
+        if value and name != TEMPLATE_PREFIX_PARAMETER
+    ]
+    tags = [f"--tag={name}={value}" for name, value in parse_tags(stack.options).items() if "=" not in name]
+    return [*assignments, *tags]
 
 
 def _depends_on_role(role: ServiceRole, description: Mapping[str, Any]) -> bool:

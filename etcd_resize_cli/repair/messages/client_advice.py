@@ -18,6 +18,17 @@ INTERRUPTED_RECOVERY_NOTICE = (
     "If the interrupted command has replaced the data, restart every client that logs in with a password, except"
     f" Patroni. Do not restart or resume Patroni before you have read etcd-resize help {PATRONI_PAGE}"
 )
+NEW_CERTIFICATE_STEPS = (
+    (
+        "The stack has a new certificate authority, so every client needs a new certificate and the new ca.pem. etcd's"
+        " users and their passwords come from the snapshot, so do not add them again. For each client, run:"
+    ),
+    "  etcd-resize client add NAME",
+    (
+        "For kube-apiserver, add --kubernetes. With --folder or --secret, choose a new one, because the earlier stack's"
+        " keys are not overwritten. Then restart the client with the new files, unless it is Patroni."
+    ),
+)
 NEW_STACK_CONDITION = (
     "The steps for Patroni apply only to a Patroni cluster that will use this stack. If the stack is a copy, such as"
     " for staging, leave the original's nodes alone."
@@ -132,12 +143,8 @@ def _describe_logins(summary: LeaseSummary | None, *, had_users: bool, is_new_st
         return
     lead = "Restart" if auth_enabled or had_users else "If etcd has users, restart"
     users = f" (users: {format_names(summary.password_users)})" if summary and summary.password_users else ""
-    certificate_advice = (
-        "If the new stack has its own certificate authority, all clients also need new certificates."
-        if is_new_stack
-        else "Clients that use only a certificate need no restart."
-    )
+    certificate_advice = "" if is_new_stack else " Clients that use only a certificate need no restart."
     yield (
         f"{lead} every client that logs in with a password{users} when etcd is back. Otherwise its calls can hang,"
-        f" although etcd is healthy. {certificate_advice} Restart Patroni only as part of the steps in {PATRONI_PAGE}"
+        f" although etcd is healthy.{certificate_advice} Restart Patroni only as part of the steps in {PATRONI_PAGE}"
     )

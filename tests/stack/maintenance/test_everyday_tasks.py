@@ -261,7 +261,7 @@ def test_deleted_stack_is_created_again_from_its_bucket(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     find_bucket, list_snapshots, restore = read_command_blocks("docs/incidents/deleted-stack.md")[
-        "The stack was deleted by mistake"
+        "Find the snapshot without the stack"
     ]
     world = new_world(playground, "undone")
     world.resize(1)

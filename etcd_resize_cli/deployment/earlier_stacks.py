@@ -1,0 +1,119 @@
+"""Find the snapshots that the deleted stacks of one name have left in their buckets."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import get_error_code
+from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, iter_deleted_stacks
+from etcd_resize_cli.cloud.s3 import snapshots
+from etcd_resize_cli.cloud.s3.uploads import NOT_FOUND_CODES
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.errors import CommandError
+
+DELETED_STACK_PAGE = "docs/incidents/deleted-stack.md"
+MAX_EARLIER_STACKS = 5
+"""The number of earlier stacks that are examined. A pipeline can leave hundreds of the same name."""
+_LOOKUP_PURPOSE = "find the snapshots of earlier stacks"
+
+
+@dataclass(frozen=True)
+class EarlierStack:
+    """A deleted stack whose bucket still has snapshots."""
+
+    stack: Stack
+    snapshots: dict[str, str]
+    """The time and size of each snapshot by its URI, oldest first."""
+
+    @property
+    def newest(self) -> str:
+        """Return the URI of the snapshot that has the newest data, judging by the names."""
+        return snapshot_names.choose_newest(list(self.snapshots))
+
+    def describe(self) -> str:
+        """Say where the stack's snapshots are, and which one is the newest."""
+        created_at = datetime.fromtimestamp(self.stack.created_at, UTC)
+        folder = self.newest.rpartition("/")[0]
+        return (
+            f"An earlier stack {self.stack.name}, created at {created_at:%Y-%m-%d %H:%M} UTC, has left its snapshots"
+            f" in {folder}/. The newest is:\n  {self.newest}"
+        )
+
+
+def list_earlier_stacks(account: Account, name: str, limit: int = MAX_EARLIER_STACKS) -> list[EarlierStack]:
+    """Return the deleted stacks of this name that have left snapshots, newest first.
+
+    If a call fails, the list ends there, so that an older stack never passes for the newest one.
+    """
+    earlier_stacks: list[EarlierStack] = []
+    with denials.skip_on_error(_LOOKUP_PURPOSE, CommandError):
+        for stack in iter_deleted_stacks(account, name):
+            if remaining := _list_remaining_snapshots(account, stack):
+                earlier_stacks.append(EarlierStack(stack, remaining))
+            if len(earlier_stacks) == limit:
+                break
+
+    return earlier_stacks
+
+
+def _list_remaining_snapshots(account: Account, stack: Stack) -> dict[str, str]:
+    """Return the snapshots of a deleted stack. There are none if it never had a bucket, or if that is deleted, too."""
+    if "SnapshotsBucket" not in stack.outputs:
+        return {}
+
+    try:
+        return snapshots.list_snapshots(account, stack)
+    except ClientError as error:
+        if get_error_code(error) in NOT_FOUND_CODES:
+            return {}
+        raise
+
+
+def describe_unrestored_data(account: Account, name: str, restore_from: str) -> Iterator[str]:
+    """Yield a warning if a new stack does not start from the newest snapshot of the last stack of its name."""
+    if restore_from == "off":
+        return
+
+    for earlier in list_earlier_stacks(account, name, limit=1):
+        if not snapshot_names.is_same_or_copy(earlier.newest, restore_from):
+            origin = "from another snapshot" if restore_from else "without data"
+            yield f"Warning: the new cluster starts {origin}. {earlier.describe()}"
+            yield f"To get that cluster back, see etcd-resize help {DELETED_STACK_PAGE}"
+
+
+def is_snapshot_of_same_name(account: Account, name: str, uri: str) -> bool:
+    """Return whether a snapshot is known to be from a stack of this name, in this account and region."""
+    bucket, key = parse_s3_uri(uri)
+    if key.startswith(f"{account.account_id}/{account.region}/{name}/{SNAPSHOTS_PREFIX}"):
+        return True  # This is a copy in SnapshotCopyBucket.
+    if not re.fullmatch(rf"[^/]+/{SNAPSHOTS_PREFIX}[^/]+", key):
+        return False
+
+    with denials.skip_on_error(_LOOKUP_PURPOSE, CommandError, warn_if_denied=False):
+        # The bucket's name outlasts the 90 days for which CloudFormation remembers a deleted stack.
+        if re.fullmatch(rf"{re.escape(name.lower())}-snapshots-[a-z0-9]+", bucket):
+            return not _is_bucket_of_another_account(account, bucket)
+
+        # CloudFormation shortens a long stack name in the bucket's name.
+        buckets = (stack.outputs.get("SnapshotsBucket") for stack in iter_deleted_stacks(account, name))
+        return bucket in buckets
+    return False
+
+
+def _is_bucket_of_another_account(account: Account, bucket: str) -> bool:
+    """Return whether a bucket may belong to another account, whose stack can have the same name."""
+    try:
+        account.client("s3").head_bucket(Bucket=bucket, ExpectedBucketOwner=account.account_id)
+    except ClientError as error:
+        denials.dismiss(error)
+        return get_error_code(error) not in NOT_FOUND_CODES
+    return False

@@ -1,0 +1,104 @@
+"""Test what the command says about the snapshots, the parameters and the role of a deleted stack."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from etcd_resize_cli.deployment.earlier_stacks import describe_unrestored_data, is_snapshot_of_same_name
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCOUNT_ID, REGION, build_error
+
+BUCKET = "etcd-snapshots-abc123"
+OLDER_KEY = "etcd/snapshots/last-20270101T120000Z-r7-etcd-1.db"
+NEWEST_KEY = "etcd/snapshots/last-20270101T120030Z-r9-etcd-1.db"
+NEWEST = f"s3://{BUCKET}/{NEWEST_KEY}"
+ROLE_ARN = f"arn:aws:iam::{ACCOUNT_ID}:role/etcd-resize-etcd"
+
+
+@pytest.fixture
+def account() -> FakeAccount:
+    """Return an account in which the stack ``etcd`` and its service role are deleted."""
+    account = FakeAccount()
+    account.cloudformation.add_stack(
+        "etcd",
+        "DELETE_COMPLETE",
+        parameters={"ClusterSize": "5", "SnapshotRate": ""},
+        outputs={"SnapshotsBucket": BUCKET},
+        details={"RoleARN": ROLE_ARN},
+    )
+    for key in (OLDER_KEY, NEWEST_KEY):
+        account.s3.add_object(BUCKET, key, b"data")
+    return account
+
+
+def test_list_of_a_deleted_stack_ends_with_the_command_that_creates_it_again(account: FakeAccount) -> None:
+    terminal = account.run("etcd-resize snapshot --list")
+
+    assert terminal.exit_status == 0
+    assert terminal.stdout.split()[-1] == NEWEST
+    assert shlex.split(terminal.stderr.splitlines()[-1]) == [
+        *("etcd-resize", "restore", NEWEST),
+        *("ClusterSize=5", "SnapshotRate=", f"--role-arn={ROLE_ARN}"),
+    ]
+
+
+def test_printed_restore_creates_no_stack_without_its_deleted_role(account: FakeAccount) -> None:
+    restore = account.run("etcd-resize snapshot --list").stderr.splitlines()[-1]
+
+    terminal = account.run(restore)
+
+    assert terminal.error.rstrip().endswith("\n  etcd-resize role --prefix etcd")
+    assert account.list_requests("create_change_set") == []
+
+
+def test_empty_list_names_the_snapshots_of_an_earlier_stack(account: FakeAccount) -> None:
+    account.s3.buckets["new"] = REGION
+    account.cloudformation.add_stack(
+        "etcd", parameters={"ClusterSize": "3"}, outputs={"SnapshotsBucket": "new"}
+    )
+
+    terminal = account.run("etcd-resize snapshot --list")
+
+    assert (terminal.exit_status, terminal.stdout) == (0, "")
+    assert terminal.stderr.split()[-1] == NEWEST
+
+
+def test_deleted_stack_without_its_bucket_is_only_missing(account: FakeAccount) -> None:
+    del account.s3.buckets[BUCKET]
+
+    assert "there is no stack etcd" in account.run("etcd-resize snapshot --list").error
+
+
+@pytest.mark.parametrize(
+    ("restore_from", "warns"),
+    [("", True), (f"s3://{BUCKET}/{OLDER_KEY}", True), (NEWEST, False), ("off", False)],
+)
+def test_new_stack_warns_if_it_lacks_the_newest_data(
+    account: FakeAccount, restore_from: str, *, warns: bool
+) -> None:
+    lines = describe_unrestored_data(account.connect(), "etcd", restore_from)
+
+    assert (NEWEST in "".join(lines)) == warns
+
+
+@pytest.mark.parametrize(
+    ("uri", "expected"),
+    [
+        (NEWEST, True),
+        (f"s3://etcd-snapshots-deleted/{NEWEST_KEY}", True),
+        (f"s3://copies/{ACCOUNT_ID}/{REGION}/{NEWEST_KEY}", True),
+        (f"s3://copies/999999999999/{REGION}/{NEWEST_KEY}", False),
+        (f"s3://etcd-prod-snapshots-abc123/{NEWEST_KEY}", False),
+        (f"s3://{BUCKET}/uploads/seed.db", False),
+    ],
+)
+def test_snapshot_is_recognized_by_its_location(account: FakeAccount, uri: str, *, expected: bool) -> None:
+    assert is_snapshot_of_same_name(account.connect(), "etcd", uri) == expected
+
+
+def test_stack_of_the_same_name_in_another_account_is_not_an_earlier_one(account: FakeAccount) -> None:
+    account.responses["head_bucket"] = build_error("403", status=403)
+
+    assert not is_snapshot_of_same_name(account.connect(), "etcd", NEWEST)
