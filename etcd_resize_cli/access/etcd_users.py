@@ -116,10 +116,11 @@ def _add_user_with_certificate(
     """
     application = Application(account, stack, user.name)
     application.dry_run_certificate_issuance("add")
-    _require_new_user(account, stack, user)
     store = application.choose_certificate_store(user.folder, user.secret)
 
     with store.reserve(application.describe_private_key_conflict):
+        # The store is checked first, so that the advised command can use it.
+        _require_new_user(account, stack, user)
         notes = _create_etcd_user(account, stack, user, password)
         try:
             certificate_note = application.issue_and_store_certificate(

@@ -43,6 +43,7 @@ from etcd_resize_cli.deletion import (
     manual_steps,
     permanent_copy,
     saved_data,
+    saved_parameters,
     unsaved_data,
 )
 from etcd_resize_cli.deletion.declaration import read_declaration
@@ -75,7 +76,7 @@ def delete_cluster(
     force: bool,
     needs_confirmation: bool,
 ) -> None:
-    """Delete the stack after confirmation, and print the command that recreates the cluster from a snapshot.
+    """Delete the stack after confirmation, save its parameters for sam, and print the command that recreates it.
 
     The provider Lambda function takes a last snapshot during the deletion. ``force`` stands for
     ``--without-snapshot``, and deletes even a stack that can take no snapshot.
@@ -103,6 +104,7 @@ def delete_cluster(
     with report_if_interrupted(
         _describe_unfinished_cleanup(options, force=force),
         retained_keys.describe_current_key(stack, options),
+        saved_parameters.describe_unsaved_parameters(stack, global_options, account.region),
         saved_data.describe_how_to_restore_later(stack, options, has_survivors=has_survivors),
     ):
         deletion.delete_stack()
@@ -113,6 +115,7 @@ def delete_cluster(
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
 
     recreation = saved_data.report_saved_data(account, stack, has_survivors=has_survivors)
+    saved_parameters.save_parameters(account, recreation, global_options)
     saved_data.print_restore_command(recreation, options)
 
 

@@ -102,3 +102,18 @@ def test_stack_of_the_same_name_in_another_account_is_not_an_earlier_one(account
     account.responses["head_bucket"] = build_error("403", status=403)
 
     assert not is_snapshot_of_same_name(account.connect(), "etcd", NEWEST)
+
+
+@pytest.mark.parametrize(
+    ("parameter", "is_new"),
+    [("", True), ("Tls=off", False), ("ExistingTlsBucketKey=certificates/ca.zip", False)],
+)
+def test_restore_advises_new_certificates_only_for_a_new_authority(parameter: str, *, is_new: bool) -> None:
+    account = FakeAccount()
+    account.responses["head_object"] = {"ContentLength": 1}
+    account.responses["get_object"] = build_error("AccessDenied", status=403)
+
+    terminal = account.run(f"etcd-resize --stack orders restore {NEWEST} --yes {parameter}")
+
+    terminal.check_exit_status()
+    assert ("\n  etcd-resize --stack orders client add NAME\n" in terminal.output) == is_new

@@ -1,0 +1,113 @@
+"""Test what ``etcd-resize delete`` saves in samconfig.toml, and what it says about the next ``sam deploy``."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.deletion.saved_data import Recreation
+from etcd_resize_cli.deletion.saved_parameters import save_parameters
+from etcd_resize_cli.samconfig.files import read_environments
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services.stacks import StackRecord
+
+BUCKET = "etcd-snapshots-second"
+KEY = "etcd/snapshots/last-20270201T120000Z-r9-etcd-1.db"
+NEWEST = f"s3://{BUCKET}/{KEY}"
+EARLIER = "s3://etcd-snapshots-first/etcd/snapshots/last-20270101T120000Z-r7-etcd-1.db"
+FOREIGN = EARLIER.replace("etcd-snapshots-", "etcd-prod-snapshots-")
+PARAMETERS = {"ClusterSize": "3", "VpcId": "vpc-1", "SnapshotRetentionDays": "365", "RestoreFrom": EARLIER}
+
+
+@pytest.fixture
+def stack(account: FakeAccount, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> StackRecord:
+    monkeypatch.chdir(tmp_path)
+    account.s3.add_object(BUCKET, KEY, b"data")
+    account.lambda_.functions["etcd-etcd-health"] = lambda _: {"state": "healthy", "members": []}
+    return account.cloudformation.add_stack(parameters=dict(PARAMETERS), outputs={"SnapshotsBucket": BUCKET})
+
+
+def write_parameters(**parameters: str) -> None:
+    items = json.dumps([f"{name}={value}" for name, value in parameters.items()])
+    text = f'version = 0.1\n[default.deploy.parameters]\nstack_name = "etcd"\nparameter_overrides = {items}\n'
+    Path("samconfig.toml").write_text(text, encoding="utf-8")
+
+
+def read_parameters() -> dict[str, str]:
+    return read_environments(Path("samconfig.toml"))["default"].parse_overrides()
+
+
+def test_deletion_saves_the_parameters_and_warns_of_an_empty_cluster(
+    account: FakeAccount, stack: StackRecord
+) -> None:
+    stack.parameters |= {"BaseUserData": "secret", "AutomaticReplacement": "etcd-1"}
+    stack.details["Tags"] = [{"Key": "team", "Value": "orders"}]
+    write_parameters(VpcId="vpc-1", ClusterSize="1")
+
+    output = account.run("etcd-resize delete --yes").stdout
+
+    assert read_parameters() == {"VpcId": "vpc-1", "ClusterSize": "3", "SnapshotRetentionDays": "365"}
+    assert "the tag team" in output
+    assert "stale: BaseUserData\n" in output
+    assert "would create an empty cluster" in output
+    assert f'"RestoreFrom={NEWEST}"' in output
+    assert output.splitlines()[-1].startswith(f"etcd-resize restore {NEWEST} ")
+
+
+@pytest.mark.usefixtures("stack")
+@pytest.mark.parametrize(
+    ("vpc", "before", "after"),
+    [("vpc-1", EARLIER, NEWEST), ("vpc-1", FOREIGN, FOREIGN), ("vpc-2", EARLIER, EARLIER)],
+)
+def test_second_deletion_does_not_silently_bring_back_old_data(
+    account: FakeAccount, vpc: str, before: str, after: str
+) -> None:
+    write_parameters(VpcId=vpc, RestoreFrom=before)
+
+    output = account.run("etcd-resize delete --yes").stdout
+
+    assert read_parameters()["RestoreFrom"] == after
+    assert ("lacks the newest data" in output) == (after != NEWEST)
+
+
+def test_deletion_of_a_failed_creation_keeps_the_corrected_file(
+    account: FakeAccount, stack: StackRecord
+) -> None:
+    stack.status = "ROLLBACK_COMPLETE"
+    write_parameters(VpcId="vpc-1", ClusterSize="1", RestoreFrom=EARLIER)
+
+    account.run("etcd-resize delete --yes").check_exit_status()
+
+    assert read_parameters() == {"VpcId": "vpc-1", "ClusterSize": "1", "RestoreFrom": EARLIER}
+
+
+@pytest.mark.usefixtures("stack")
+def test_interrupted_deletion_warns_that_the_file_is_stale(account: FakeAccount) -> None:
+    write_parameters(VpcId="vpc-1", RestoreFrom=EARLIER)
+    account.responses["delete_stack"] = KeyboardInterrupt()
+
+    assert "samconfig.toml has not been updated" in account.run("etcd-resize delete --yes").error
+    assert read_parameters() == {"VpcId": "vpc-1", "RestoreFrom": EARLIER}
+
+
+@pytest.mark.parametrize("has_survivors", [True, None, False])
+def test_stack_joins_again_unless_its_cluster_is_gone(
+    account: FakeAccount,
+    stack: StackRecord,
+    capsys: pytest.CaptureFixture[str],
+    *,
+    has_survivors: bool | None,
+) -> None:
+    parameters = {"VpcId": "vpc-1", "ExistingEndpoints": "https://10.0.0.5:2379"}
+    joined = Stack("etcd", stack.id, "CREATE_COMPLETE", parameters, {})
+    write_parameters(VpcId="vpc-1")
+
+    save_parameters(account.connect(), Recreation(joined, has_survivors, NEWEST), GlobalOptions())
+
+    is_gone = has_survivors is False
+    assert ("ExistingEndpoints" not in read_parameters()) == is_gone
+    assert ("RestoreFrom=" in capsys.readouterr().out) == is_gone
