@@ -45,7 +45,7 @@ from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.confirmation.countdown import announce_risks, check_after_countdown
-from etcd_resize_cli.deployment import parameters, release_template, replacement
+from etcd_resize_cli.deployment import parameters, release_template, replacement, saved_changes
 from etcd_resize_cli.deployment.checks import changed_settings, preflight, user_resources
 from etcd_resize_cli.deployment.checks.release_change import find_release_change
 from etcd_resize_cli.deployment.checks.template_reuse import require_reusable_template
@@ -95,6 +95,12 @@ class StackChanger:
     """Whether to refuse a change that exceeds the vCPU quota. A repair only prints a warning."""
     cleanup_timeout: float = math.inf
     """How many seconds to wait for CloudFormation to delete the old resources after a successful update."""
+    repair_options: GlobalOptions = field(default_factory=GlobalOptions)
+    """The options that choose the samconfig file if there is no ``command_line``."""
+
+    @property
+    def _global_options(self) -> GlobalOptions:
+        return self.command_line.global_options if self.command_line else self.repair_options
 
     def echo(self, text: str) -> None:
         """Print a progress message for the user."""
@@ -225,6 +231,10 @@ class StackChanger:
             self.announce(risks.describe_risks(stack, requested))
 
         return self._apply_change_set(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
+
+    def save_parameters(self, before: Stack, after: Stack, requested: Mapping[str, str]) -> None:
+        """Save parameters that the stack has got without ``deploy`` or ``update`` in the user's samconfig file."""
+        self._save_in_samconfig(before, after, requested, {})
 
     def _announce_replacement(self, stack: Stack, requested: Mapping[str, str]) -> None:
         """Warn of what is lost with the instances that an update replaces. A repair does not wait for the user."""
@@ -365,6 +375,11 @@ class StackChanger:
         )
         before = pending_stack.parameters
         drift = Drift.from_update(self.name, before, requested, is_preview=self.dry_run)
+        changed_stack = replace(
+            pending_stack, parameters=before | requested, options={**pending_stack.options, **request}
+        )
+        # A new stack also has the tags of an earlier one whose creation has failed.
+        tags = self.tags if stack else parse_tags(request)
 
         # A restore that only has members left to replace must not be repeated, because that would discard new writes.
         note = NOT_STARTED_NOTE if self.command_line else "The update of the stack has not started."
@@ -392,6 +407,7 @@ class StackChanger:
                     if planned
                     else f"{self.name} needs no update."
                 )
+                self._save_in_samconfig(stack, stack, requested, self.tags)
                 self._set_termination_protection(stack)
                 self._print_samconfig_note(stack, drift, template)
                 return stack
@@ -418,11 +434,8 @@ class StackChanger:
                 list(self._describe_setting_changes(stack, request)),
                 uploaded="TemplateURL" in template,
             )
-            self._print_samconfig_drift(drift)
-            previewed = replace(
-                pending_stack, parameters=before | requested, options={**pending_stack.options, **request}
-            )
-            self._print_samconfig_note(previewed, drift, template)
+            self._save_in_samconfig(pending_stack, changed_stack, requested, tags)
+            self._print_samconfig_note(changed_stack, drift, template)
             return None
 
         watcher = outages.read_through_outage(lambda: StackWatcher(self.account, pending_stack, self.console))
@@ -435,7 +448,7 @@ class StackChanger:
         ):
             self._wait_for_success(watcher, pending_stack)
 
-        self._print_samconfig_drift(drift)
+        self._save_in_samconfig(pending_stack, changed_stack, requested, tags)
         with outages.retry_each_call():
             self._set_termination_protection(pending_stack)
 
@@ -494,11 +507,29 @@ class StackChanger:
             print_samconfig_note(stack, options, self.account.region)
 
     def _describe_samconfig_drift(self, drift: Drift) -> Iterator[str]:
-        options = self.command_line.global_options if self.command_line else GlobalOptions()
-        return drift.describe_for_samconfig(options, self.account.region)
+        return drift.describe_for_samconfig(self._global_options, self.account.region)
 
-    def _print_samconfig_drift(self, drift: Drift) -> None:
-        for warning in self._describe_samconfig_drift(drift):
+    def _save_in_samconfig(
+        self, before: Stack, after: Stack, requested: Mapping[str, str], tags: Mapping[str, str]
+    ) -> None:
+        """Save a change in the environments that provably deploy the stack, and warn of others that may undo it.
+
+        A dry run only prints these warnings.
+        """
+        options = self._global_options
+        region = self.account.region
+
+        if self.dry_run:
+            environments = saved_changes.find_proven_environments(after, options, region)
+            proven = [environment.name for environment in environments]
+        else:
+            reports = saved_changes.save_change(before, after, requested, tags, options, region)
+            for report in reports.values():
+                report.show(self.echo)
+            proven = list(reports)
+
+        drift = Drift.from_update(self.name, before.parameters, requested, is_preview=self.dry_run)
+        for warning in drift.describe_for_samconfig(options, region, ignored=proven):
             print(warning, file=sys.stderr)
 
     def _wait_for_success(self, watcher: StackWatcher, stack: Stack) -> None:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import math
-import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self
@@ -19,6 +18,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.command_line.assignments import format_assignments
 from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import hcl
+from etcd_resize_cli.deployment.saved_changes import names_other_account
 from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_parameters
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection, values
@@ -26,8 +26,6 @@ from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
 
 USER_SETTINGS = ("region", "role_arn", "tags", "notification_arns", OVERRIDES_KEY)
 """The settings which show that an environment is in use. The shipped samconfig file has none of them."""
-_ACCOUNT_PATTERN = re.compile(r":(\d{12}):")
-"""The ID of the account in an ARN."""
 
 
 @dataclass(frozen=True)
@@ -84,16 +82,20 @@ class Drift:
         if "TemplateURL" in request:
             yield describe_template_of_parent(stack)
 
-    def describe_for_samconfig(self, options: GlobalOptions, region: str) -> Iterator[str]:
+    def describe_for_samconfig(
+        self, options: GlobalOptions, region: str, ignored: Collection[str] = ()
+    ) -> Iterator[str]:
         """Yield a warning for each environment of the user's samconfig file that would undo the change.
 
+        ``ignored`` names the environments in which the command saves the change itself.
         The change has been made, so a file that cannot be read causes only a warning, too.
         """
         if not self.changed:
             return
         try:
             for environment in selection.find_environments_of_stack(options, self.stack, region):
-                yield from self._describe_for_environment(environment)
+                if environment.name not in ignored:
+                    yield from self._describe_for_environment(environment)
         except CommandError as error:
             yield f"Warning: {error}\nCheck that the next sam deploy keeps {_format_values(self.changed)}"
 
@@ -168,11 +170,10 @@ def describe_next_sam_deploy(stack: Stack, options: GlobalOptions, region: str) 
 
 def _may_deploy_stack(environment: Environment, stack: Stack, options: GlobalOptions) -> bool:
     """Return whether an environment is in use, and neither its profile nor its role may lead to another account."""
-    accounts = set(_ACCOUNT_PATTERN.findall(f"{stack.id} {environment.get_text('role_arn')}"))
     return (
         any(environment.parse_setting(key, bool) for key in USER_SETTINGS)
         and environment.get_text("profile") in {"", selection.get_profile(options)}
-        and len(accounts) <= 1
+        and not names_other_account(environment, stack)
     )
 
 

@@ -15,7 +15,9 @@ from dataclasses import dataclass
 from etcd_resize.model.formats.text import format_name
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.iam.roles import PREFIX_PARAMETER
 from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import editing, selection, values, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment, read_environments
@@ -44,6 +46,45 @@ class SaveReport:
             echo(note)
         for warning in self.warnings:
             print(warning, file=sys.stderr)
+
+
+def save_change(
+    before: Stack,
+    after: Stack,
+    requested: Mapping[str, str],
+    tags: Mapping[str, str],
+    options: GlobalOptions,
+    region: str,
+) -> dict[str, SaveReport]:
+    """Save a successful change in each environment that provably deploys the stack. Return the reports by name.
+
+    A requested value is saved even if the stack already had it, because the file may still have an older one.
+    """
+    previous_role = before.options.get("RoleARN", "")
+    reports = {}
+    for environment in find_proven_environments(after, options, region, previous_role=previous_role):
+        parameters = _select_chosen_parameters(environment, before, requested)
+        reports[environment.name] = save_in_environment(environment, parameters, tags)
+    return reports
+
+
+def _select_chosen_parameters(
+    environment: Environment, before: Stack, requested: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the requested parameters without those that the command has only repeated.
+
+    Each deployment repeats the role's prefix. A new stack repeats even the defaults of one whose creation has failed,
+    and a saved default would hide that of a later release.
+    """
+    if before.parameters:
+        repeated = {PREFIX_PARAMETER: before.parameters.get(PREFIX_PARAMETER, "")}
+    else:
+        repeated = release_template.get_parameter_defaults()
+
+    listed: Collection[str] = ()
+    with suppress(CommandError):  # Saving reports this error.
+        listed = environment.parse_overrides()
+    return {name: value for name, value in requested.items() if name in listed or value != repeated.get(name)}
 
 
 def find_proven_environments(
@@ -117,8 +158,8 @@ def save_in_environment(
     warnings = list(report.warnings)
     if omitted:
         notes.append(
-            f"Not saved in {_describe_environment(environment)}, because such a value can be secret, or do harm once"
-            f" it is stale: {', '.join(omitted)}"
+            f"Not saved in {environment.file}, where a value could expose a secret, replace a member or restore old"
+            f" data: {', '.join(omitted)}"
         )
     if included := [name for name in omitted if name in listed and name not in own_names]:
         warnings.append(

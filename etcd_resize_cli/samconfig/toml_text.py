@@ -8,7 +8,6 @@ import tomllib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from difflib import SequenceMatcher
-from os.path import commonprefix
 from typing import Any
 
 import tomlkit
@@ -105,8 +104,8 @@ def _edit_string(item: String, new: str) -> object:
     characters = list(body) if is_literal else _ESCAPED_CHARACTER_PATTERN.findall(body)
 
     old = str(item)
-    prefix_length = len(commonprefix([old, new]))
-    suffix_length = len(commonprefix([old[prefix_length:][::-1], new[prefix_length:][::-1]]))
+    prefix_length = _count_common_characters(old, new)
+    suffix_length = _count_common_characters(old[prefix_length:][::-1], new[prefix_length:][::-1])
     inserted = new[prefix_length : len(new) - suffix_length]
     if not is_literal:
         inserted = json.dumps(inserted, ensure_ascii=False)[1:-1]  # TOML has all the escapes of JSON.
@@ -117,3 +116,9 @@ def _edit_string(item: String, new: str) -> object:
         if (edited := tomlkit.value(f"{opening}{before}{inserted}{after}{closing}")) == new:
             return edited
     return new
+
+
+def _count_common_characters(first: str, second: str) -> int:
+    """Return the length of the prefix that two strings share."""
+    pairs = enumerate(zip(first, second, strict=False))
+    return next((index for index, (left, right) in pairs if left != right), min(len(first), len(second)))

@@ -221,11 +221,12 @@ def _edit_file(file: Path, edit: Callable[[str], str], *, advice: str) -> None:
     try:
         original = content.decode()
         edited = edit(original.replace("\r\n", "\n"))
+        new_content = toml_text.restore_line_ends(original, edited).encode()
     except (TOMLKitError, ValueError) as error:
         raise CommandError(f"cannot edit {file}: {error}. {advice.capitalize()}") from error
 
     try:
-        _replace_file(path, toml_text.restore_line_ends(original, edited).encode())
+        _replace_file(path, new_content)
     except OSError as error:
         raise CommandError(f"cannot write {file}: {error.strerror}") from error
 

@@ -41,7 +41,13 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     Each stage prints what it will do, and asks for confirmation before it changes anything.
     """
     stack = require_allowed(get_project_stack(account, name), Allows.REPAIR)
-    operations = StackOperations(account, stack, create_console(), needs_confirmation=not arguments.yes)
+    operations = StackOperations(
+        account,
+        stack,
+        create_console(),
+        needs_confirmation=not arguments.yes,
+        options=read_global_options(arguments),
+    )
     workflow = RepairWorkflow(
         operations,
         leases=arguments.leases or LEASES_AUTO,

@@ -61,6 +61,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             changer.update(stack, changed, plan=plan)
         else:
             warn_about_ignored_stack_options(arguments, "the stack needs no update")
+            if arguments.versions and stack.parameters.etcd_version:
+                changer.save_parameters(stack, stack, {"EtcdVersion": stack.parameters.etcd_version})
         return 0
 
     upgrade_checks.check_v2_api_unused(account, stack, upgrade_path[-1], changer.echo)
