@@ -1,0 +1,343 @@
+"""Test that the subcommands save their changes in samconfig.toml, and that they edit nothing else."""
+
+from __future__ import annotations
+
+import codecs
+import os
+from pathlib import Path
+
+import pytest
+from rich.console import Console
+
+from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
+from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.deployment.saved_changes import SaveReport, save_in_environment
+from etcd_resize_cli.repair.lost_members import LostMembers
+from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.samconfig import values
+from etcd_resize_cli.samconfig.files import Environment, read_environments
+from tests.support.account import stack_kinds
+from tests.support.account.services import ACCOUNT_ID, REGION
+from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.checkout.sam_settings import read_with_sam
+
+FILE = Path("samconfig.toml")
+HEADER = 'version = 0.1\n[default.deploy.parameters]\nstack_name = "etcd"\n'
+ROLE = f"arn:aws:iam::{ACCOUNT_ID}:role/deployer"
+VPC = "vpc-1"
+LISTED = f'parameter_overrides = ["ClusterSize=1", "VpcId={VPC}"]\n'
+SAVED = "Saved in the environment default of samconfig.toml: "
+
+
+@pytest.fixture(autouse=True)
+def _enter_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def cluster() -> SimulatedCluster:
+    cluster = stack_kinds.create_project_stack()
+    cluster.stack.parameters["VpcId"] = VPC
+    cluster.stack.details["RoleARN"] = ROLE
+    return cluster
+
+
+def write_environment(settings: str, file: Path = FILE) -> Environment:
+    file.write_bytes((HEADER + settings).encode())
+    return read_environments(file)["default"]
+
+
+def read_parameters(name: str = "default", file: Path = FILE) -> dict[str, str]:
+    return read_environments(file)[name].parse_overrides()
+
+
+def run(cluster: SimulatedCluster, line: str) -> str:
+    terminal = cluster.account.run(f"etcd-resize {line} --yes")
+    assert terminal.exit_status == 0, terminal.output
+    return terminal.output
+
+
+def save(parameters: dict[str, str], tags: dict[str, str] | None = None) -> SaveReport:
+    return save_in_environment(read_environments(FILE)["default"], parameters, tags)
+
+
+# --- The subcommands ---
+
+
+@pytest.mark.parametrize(
+    ("line", "added", "names"),
+    [
+        ("resize 2", {"ClusterSize": "2"}, "ClusterSize"),
+        ("deploy VolumeSize=30", {"VolumeSize": "30"}, "VolumeSize"),
+        ("replace --all VolumeSize=40", {"VolumeSize": "40"}, "VolumeSize"),
+        ("resize 1 --tag team=a", {}, "the tag team"),
+    ],
+)
+def test_change_is_saved(cluster: SimulatedCluster, line: str, added: dict[str, str], names: str) -> None:
+    write_environment(LISTED)
+
+    output = run(cluster, line)
+
+    assert read_parameters() == {"ClusterSize": "1", "VpcId": VPC} | added
+    assert f"{SAVED}{names}\n" in output
+    assert "next sam deploy" not in output
+
+
+def test_upgrade_saves_the_version_and_names_the_replacement(cluster: SimulatedCluster) -> None:
+    write_environment(LISTED)
+
+    output = run(cluster, "upgrade 3.5.36")
+
+    assert read_parameters()["EtcdVersion"] == cluster.stack.parameters["EtcdVersion"]
+    assert "AutomaticReplacement" not in FILE.read_text(encoding="utf-8")
+    assert "restore old data: AutomaticReplacement\n" in output
+
+
+@pytest.mark.parametrize("line", ["resize 1", "deploy ClusterSize=1"])
+def test_value_that_only_the_stack_has_is_saved(cluster: SimulatedCluster, line: str) -> None:
+    write_environment(LISTED.replace("=1", "=5"))
+    run(cluster, line)
+    assert read_parameters()["ClusterSize"] == "1"
+
+
+def test_repair_updates_a_listed_marker_in_the_chosen_file(cluster: SimulatedCluster) -> None:
+    file = Path("other.toml")
+    write_environment(f'parameter_overrides = "VpcId={VPC} Replace1=blue"', file)
+    del cluster.stack.parameters["AutomaticReplacement"]
+
+    with cluster.account.replace_edges():
+        account = cluster.account.connect()
+        options = GlobalOptions(config_file=file)
+        repair = StackOperations(
+            account, get_stack(account, "etcd"), Console(), needs_confirmation=False, options=options
+        )
+        repair.update_stack(LostMembers(("etcd-1",)))
+
+    assert read_parameters(file=file)["Replace1"] == "green"
+
+
+@pytest.mark.parametrize(
+    "line", ["resize 2 --dry-run", "resize 1 --dry-run", "deploy VolumeSize=a", "resize 2"]
+)
+def test_dry_run_refusal_and_rollback_write_nothing(cluster: SimulatedCluster, line: str) -> None:
+    settings = LISTED.replace("=1", "=5")
+    write_environment(settings)
+    cluster.stack.apply_parameters = lambda _: "it failed"
+
+    output = cluster.account.run(f"etcd-resize {line} --yes").output
+
+    assert FILE.read_text(encoding="utf-8") == HEADER + settings
+    assert "undo this change" not in output
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_proven"),
+    [
+        (LISTED, True),
+        (f'role_arn = "{ROLE}"\nregion = "{REGION}"', True),
+        ("", False),
+        (f'role_arn = "{ROLE}"', False),
+        (f'region = "{REGION}"', False),
+        (f'role_arn = "{ROLE}-2"\nregion = "{REGION}"', False),
+        (LISTED.replace(VPC, "vpc-2"), False),
+        (f'{LISTED}region = "ap-south-1"', False),
+        (f'{LISTED}profile = "other"', False),
+        (f'{LISTED}role_arn = "arn:aws:iam::222222222222:role/deployer"', False),
+    ],
+)
+def test_only_a_proven_environment_is_edited(
+    cluster: SimulatedCluster, settings: str, *, is_proven: bool
+) -> None:
+    write_environment(settings)
+    run(cluster, "resize 2")
+    assert (FILE.read_text(encoding="utf-8") != HEADER + settings) == is_proven
+
+
+def test_each_environment_of_the_stack_is_edited(cluster: SimulatedCluster) -> None:
+    write_environment(
+        f'{LISTED}[ci.global.parameters]\nstack_name = "etcd"\n{LISTED}'
+        f'[dev.deploy.parameters]\nstack_name = "etcd-dev"\n{LISTED}'
+    )
+    run(cluster, "resize 2 --config-env ci")
+    assert [read_parameters(name)["ClusterSize"] for name in ("default", "ci", "dev")] == ["2", "2", "1"]
+
+
+def test_no_file_is_created(cluster: SimulatedCluster) -> None:
+    run(cluster, "resize 2")
+    assert not FILE.exists()
+
+
+@pytest.mark.parametrize("obstacle", ["read-only", "byte order mark", "not a TOML file"])
+def test_file_that_cannot_be_edited_gets_the_line(cluster: SimulatedCluster, obstacle: str) -> None:
+    file = FILE
+    if obstacle == "read-only":
+        write_environment(LISTED)
+        file.chmod(0o444)
+    elif obstacle == "byte order mark":
+        file.write_bytes(codecs.BOM_UTF8 + (HEADER + LISTED).encode())
+    else:
+        file = Path("samconfig.yaml")
+        settings = f"{{stack_name: etcd, parameter_overrides: ClusterSize=1 VpcId={VPC}}}"
+        file.write_text(f"default: {{deploy: {{parameters: {settings}}}}}", encoding="utf-8")
+    content = file.read_bytes()
+
+    output = run(cluster, "resize 2 --tag team=a")
+
+    assert file.read_bytes() == content
+    assert obstacle in output
+    assert output.count(f'["ClusterSize=2", "VpcId={VPC}"]\n') == 1
+    assert '["team=a"]\n' in output
+
+
+# --- The values ---
+
+RISKY_NAMES = ["BaseUserData", "EtcdRelease", "RestoreFrom", "RestoreLeases", "Members", "Replace7"]
+
+
+@pytest.mark.parametrize("name", RISKY_NAMES)
+def test_risky_parameter_is_updated_but_never_added(name: str) -> None:
+    write_environment(LISTED)
+    (note,) = save({name: "new"}).notes
+    assert note.endswith(f": {name}")
+    assert name not in read_parameters()
+
+    write_environment(f'parameter_overrides = "{name}=old"')
+    save({name: "new"})
+    assert read_parameters() == {name: "new"}
+
+
+def test_listed_automatic_replacement_is_not_updated() -> None:
+    write_environment('parameter_overrides = "AutomaticReplacement=1-all"')
+    save({"AutomaticReplacement": "2-all"})
+    assert read_parameters() == {"AutomaticReplacement": "1-all"}
+
+
+def test_secret_of_an_included_file_is_neither_saved_nor_printed() -> None:
+    included = Path("private.yaml")
+    included.write_text("BaseUserData: old\nClusterSize: 1\n", encoding="utf-8")
+    write_environment('parameter_overrides = "file://private.yaml"')
+
+    report = save({"BaseUserData": "hunter2", "ClusterSize": "3"})
+
+    assert read_parameters() == {"BaseUserData": "old", "ClusterSize": "3"}
+    assert "includes a file that sets BaseUserData" in report.warnings[0]
+    assert "hunter2" not in f"{report}{FILE.read_bytes()}{included.read_bytes()}"
+
+
+def test_value_without_a_notation_does_not_keep_the_others_from_being_saved() -> None:
+    write_environment(LISTED)
+    report = save({"ClusterSize": "3", "EtcdOptions": "a\\ b"})
+    assert report.notes == (f"{SAVED}ClusterSize",)
+    assert "could not save EtcdOptions" in report.warnings[0]
+
+
+LAYOUTS = {
+    "parameter_overrides = [  # a\n  \"A=1\",  # b\n  # c\n  'B=1',  # d\n]  # e\n": (
+        'parameter_overrides = [  # a\n  "A=2",  # b\n  # c\n  \'B=1\',  # d\n  "C=3",\n]  # e\n'
+    ),
+    'parameter_overrides = [\n  "B=1",\n  "A=1"  # a\n]\n': (
+        'parameter_overrides = [\n  "B=1",\n  "A=2",  # a\n  "C=3"\n]\n'
+    ),
+    'parameter_overrides = ["A=1  B=1"]\n': 'parameter_overrides = ["A=2  B=1", "C=3"]\n',
+    'parameter_overrides = "B=\\"x A=1\\" A=1"  # a\n': 'parameter_overrides = "B=\\"x A=1\\" A=2 C=3"  # a\n',
+    "parameter_overrides = 'A=1 B=1'\n": "parameter_overrides = 'A=2 B=1 C=3'\n",
+    'parameter_overrides = """\n  B=1 \\\n  A=1 \\\n"""\n': 'parameter_overrides = """\n  B=1 \\\n  A=2 C=3 \\\n"""\n',
+    'parameter_overrides = "ParameterKey=A,ParameterValue=1"\n': (
+        'parameter_overrides = "ParameterKey=A,ParameterValue=2 ParameterKey=C,ParameterValue=3"\n'
+    ),
+    'parameter_overrides = ["A=1", "file://included.yaml"]\n': (
+        'parameter_overrides = ["A=1", "file://included.yaml", "A=2", "C=3"]\n'
+    ),
+    "[default.deploy.parameters.parameter_overrides]\nA = 1  # a\nB = 3.6\n": (
+        '[default.deploy.parameters.parameter_overrides]\nA = "2"  # a\nB = 3.6\nC = "3"\n'
+    ),
+    '[x]\n[default.global.parameters]\nparameter_overrides = "A=1"\n': (
+        '[x]\n[default.global.parameters]\nparameter_overrides = "A=2 C=3"\n'
+    ),
+    "\n# a\n[x]\n": 'parameter_overrides = ["A=2", "C=3"]\n\n# a\n[x]\n',
+}
+"""The end of a file, before and after A=2 and C=3 have been saved."""
+
+
+@pytest.fixture
+def _included_file() -> None:
+    Path("included.yaml").write_text("A: 0\n", encoding="utf-8")
+
+
+@pytest.mark.usefixtures("_included_file")
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+@pytest.mark.parametrize(("before", "after"), LAYOUTS.items())
+def test_layout_is_kept(before: str, after: str, line_end: str) -> None:
+    FILE.write_text(HEADER + before, encoding="utf-8", newline=line_end)
+    save({"A": "2", "C": "3"})
+    assert FILE.read_bytes().decode() == (HEADER + after).replace("\n", line_end)
+
+
+def test_mixed_line_ends_are_kept() -> None:
+    settings = '# a\r\nparameter_overrides = "A=1"\r\n# b\n# c'
+    write_environment(settings)
+    save({"A": "2"})
+    assert FILE.read_bytes().decode() == HEADER + settings.replace("A=1", "A=2")
+
+
+@pytest.mark.integration
+@pytest.mark.ci
+@pytest.mark.usefixtures("_included_file")
+def test_sam_reads_the_saved_values_back(tmp_path: Path) -> None:
+    texts = [
+        "",
+        "a b",
+        "a=1 b=2",
+        "a,b",
+        'say "a b"',
+        "it's",
+        "rate(1 hour)",
+        "3.7.5#sha256=ab",
+        "Köln",
+        "012",
+    ]
+    tag_settings = ["", 'tags = "a=1"\n', 'tags = "a=1 b=\\"x y\\""\n', 'tags = ["b=x y", "a=1"]\n']
+    tag_texts = ["", "a b", "a=b", "a@b/c:d"]
+    layouts = [*LAYOUTS, 'parameter_overrides = {A = "1"}\n', 'parameter_overrides = [{A = "1"}]\n']
+    cases = [(layout, {"A": text, "C": text}, {}) for layout in layouts for text in texts]
+    cases += [(tags, {}, {"a": text, "cost center": text}) for tags in tag_settings for text in tag_texts]
+
+    expected = []
+    for number, (settings, parameters, tags) in enumerate(cases):
+        environment = write_environment(settings, Path(f"{number}.toml"))
+        assert not save_in_environment(environment, parameters, tags).warnings, (settings, parameters, tags)
+        old_tags = environment.parse_setting("tags", values.parse_tags)
+        expected.append((environment.parse_overrides() | parameters, old_tags | tags))
+
+    results = read_with_sam(tmp_path, [["--config-file", f"{number}.toml"] for number in range(len(cases))])
+    assert [(result["parameter_overrides"] or {}, result["tags"] or {}) for result in results] == expected
+
+
+# --- The file ---
+
+
+def test_symbolic_link_and_mode_are_kept() -> None:
+    target = Path("target.toml")
+    write_environment(LISTED, target)
+    target.chmod(0o640)
+    FILE.symlink_to(target)
+
+    save({"ClusterSize": "3"})
+
+    assert FILE.is_symlink()
+    assert target.stat().st_mode & 0o777 == 0o640
+    assert read_parameters(file=target)["ClusterSize"] == "3"
+
+
+def test_interruption_leaves_the_old_file_and_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(_descriptor: int) -> None:
+        raise KeyboardInterrupt
+
+    write_environment(LISTED)
+    monkeypatch.setattr(os, "fsync", interrupt)
+
+    with pytest.raises(KeyboardInterrupt):
+        save({"ClusterSize": "3"})
+
+    assert FILE.read_text(encoding="utf-8") == HEADER + LISTED
+    assert list(Path().iterdir()) == [FILE]
