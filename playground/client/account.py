@@ -47,6 +47,11 @@ INVOKE_TIMEOUT_SECONDS = 930.0
 invocation."""
 STACK_OPERATION_TIMEOUT_SECONDS = 900.0
 """How long CloudFormation may take for one operation."""
+PROGRAMS_OUTSIDE_CHECKOUT = {"etcd-resize", "env"}
+"""The programs that run in the playground's directory, because they could edit the developer's samconfig.toml.
+
+``env`` starts the shell that runs the printed commands.
+"""
 REAL_ACCOUNT_VARIABLES = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN")
 """The environment variables that must be unset, because they would point a command at the user's real AWS account."""
 CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_NAMED_IAM", "CAPABILITY_AUTO_EXPAND")
@@ -413,9 +418,9 @@ class Account(StackReader):
     ) -> subprocess.CompletedProcess[str]:
         """Run a command against the playground, and return its exit status and its combined output.
 
-        The command runs in the root directory of the repository, and reads `answers` from its standard input. Raise
-        PlaygroundError if `check` is set and the command fails. After `timeout` seconds, kill the command and raise
-        subprocess.TimeoutExpired.
+        The command runs in the root directory of the repository, unless it is one of `PROGRAMS_OUTSIDE_CHECKOUT`.
+        It reads `answers` from its standard input. Raise PlaygroundError if `check` is set and the command fails.
+        After `timeout` seconds, kill the command and raise subprocess.TimeoutExpired.
         """
         environment = {
             name: value for name, value in os.environ.items() if name not in REAL_ACCOUNT_VARIABLES
@@ -424,7 +429,7 @@ class Account(StackReader):
         with subprocess.Popen(
             [program, *command[1:]],
             env=environment | self.environment,
-            cwd=tools.ROOT,
+            cwd=self.directory if Path(program).name in PROGRAMS_OUTSIDE_CHECKOUT else tools.ROOT,
             stdin=subprocess.PIPE if answers else subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
