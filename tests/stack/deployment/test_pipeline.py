@@ -80,11 +80,14 @@ def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_re
 
     staging_machines, committed = staging.fingerprint_machines(), file.read_text(encoding="utf-8")
     printed = desk.deploy(resize_commands, {"resize 5": "resize 4"})
-    assert file.read_text(encoding="utf-8") == committed
-    assert "leaving: etcd-4\n" in desk.run_commands(preview)
+    assert "Saved in the environment prod of samconfig.toml: ClusterSize" in printed
+    saved = file.read_text(encoding="utf-8")
+    assert saved == "ClusterSize=4".join(committed.rsplit("ClusterSize=3", 1))
 
-    (line,) = re.findall(r"^parameter_overrides = .*", printed, re.MULTILINE)
-    committed = committed[: committed.rindex("parameter_overrides")] + line
+    file.write_text(committed, encoding="utf-8")
+    assert "leaving: etcd-4\n" in desk.run_commands(preview), "a stale copy still undoes the change"
+
+    committed = saved
     file.write_text(committed, encoding="utf-8")
     before = playground.get_stack_parameters(prod.stack), prod.fingerprint_machines()
     assert "4 of 4 members are healthy" in desk.run_commands(["STAGE=prod", *deploy_commands])
