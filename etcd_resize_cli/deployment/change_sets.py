@@ -51,6 +51,7 @@ from etcd_resize_cli.deployment.checks.release_change import find_release_change
 from etcd_resize_cli.deployment.checks.template_reuse import require_reusable_template
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.drift import Drift, print_samconfig_note
+from etcd_resize_cli.deployment.earlier_stacks import describe_unrestored_data
 from etcd_resize_cli.deployment.messages import change_set_summary, existing_cluster, risks
 from etcd_resize_cli.deployment.messages.failure_report import (
     explain_failures,
@@ -185,6 +186,8 @@ class StackChanger:
         self._run_preflight(requested, StackParameters())
         release_template.check_new_stack_settings(self.name, requested)
         self._print_join_warnings(requested)
+        for line in describe_unrestored_data(self.account, self.name, requested):
+            self.echo(line)
         announce_risks(risks.describe_empty_values(StackParameters(), requested), wait=False)
 
         url = upload()

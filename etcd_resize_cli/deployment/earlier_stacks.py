@@ -19,6 +19,7 @@ from etcd_resize_cli.cloud.s3.uploads import NOT_FOUND_CODES
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.stack_parameters import StackParameters
 
 DELETED_STACK_PAGE = "docs/incidents/deleted-stack.md"
 MAX_EARLIER_STACKS = 5
@@ -78,9 +79,10 @@ def _list_remaining_snapshots(account: Account, stack: Stack) -> dict[str, str]:
         raise
 
 
-def describe_unrestored_data(account: Account, name: str, restore_from: str) -> Iterator[str]:
+def describe_unrestored_data(account: Account, name: str, parameters: StackParameters) -> Iterator[str]:
     """Yield a warning if a new stack does not start from the newest snapshot of the last stack of its name."""
-    if restore_from == "off":
+    restore_from = parameters.restore_from
+    if restore_from == "off" or parameters.existing_endpoints:
         return
 
     for earlier in list_earlier_stacks(account, name, limit=1):

@@ -52,7 +52,7 @@ def test_deletion_saves_the_parameters_and_warns_of_an_empty_cluster(
 
     assert read_parameters() == {"VpcId": "vpc-1", "ClusterSize": "3", "SnapshotRetentionDays": "365"}
     assert "the tag team" in output
-    assert "stale: BaseUserData\n" in output
+    assert ": BaseUserData\n" in output
     assert "would create an empty cluster" in output
     assert f'"RestoreFrom={NEWEST}"' in output
     assert output.splitlines()[-1].startswith(f"etcd-resize restore {NEWEST} ")

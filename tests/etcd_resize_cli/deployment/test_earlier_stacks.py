@@ -6,7 +6,7 @@ import shlex
 
 import pytest
 
-from etcd_resize_cli.deployment.earlier_stacks import describe_unrestored_data, is_snapshot_of_same_name
+from etcd_resize_cli.deployment.earlier_stacks import is_snapshot_of_same_name
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCOUNT_ID, REGION, build_error
 
@@ -78,9 +78,12 @@ def test_deleted_stack_without_its_bucket_is_only_missing(account: FakeAccount) 
 def test_new_stack_warns_if_it_lacks_the_newest_data(
     account: FakeAccount, restore_from: str, *, warns: bool
 ) -> None:
-    lines = describe_unrestored_data(account.connect(), "etcd", restore_from)
+    account.responses["get_object"] = build_error("AccessDenied", status=403)
 
-    assert (NEWEST in "".join(lines)) == warns
+    terminal = account.run(f"etcd-resize deploy --yes RestoreFrom={restore_from}")
+
+    terminal.check_exit_status()
+    assert (f"The newest is:\n  {NEWEST}" in terminal.output) == warns
 
 
 @pytest.mark.parametrize(

@@ -290,7 +290,11 @@ def test_cluster_comes_back_as_it_was_after_each_deletion(
     ]
     world = new_world(playground, "etcd-back")
     shell = DocShell(world, tmp_path)
+
+    # The role cannot read the bucket of the playground's packaged template, so sam uploads the build itself.
     samconfig = tmp_path / "samconfig.toml"
+    build = playground.directory / "build/template.yaml"
+    samconfig.write_text(samconfig.read_text().replace(str(playground.built_template), str(build)))
 
     def delete_cluster_and_role(month: str) -> None:
         shell.run_commands([f"etcd-resize etcdctl put /month {month}", "etcd-resize delete --yes"])
