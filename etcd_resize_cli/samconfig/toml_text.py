@@ -113,7 +113,8 @@ def _edit_string(item: String, new: str) -> object:
     before = "".join(characters[:prefix_length])
     after = body.removeprefix("".join(characters[: len(old) - suffix_length]))
     with suppress(TOMLKitError):
-        if (edited := tomlkit.value(f"{opening}{before}{inserted}{after}{closing}")) == new:
+        edited = tomlkit.value(f"{opening}{before}{inserted}{after}{closing}")
+        if edited.unwrap() == new:
             return edited
     return new
 

@@ -16,7 +16,7 @@ from typing import Any
 import tomlkit
 import yaml
 from tomlkit.exceptions import TOMLKitError
-from tomlkit.items import Table
+from tomlkit.items import Array, Item, Table
 
 from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.errors import CommandError
@@ -318,5 +318,8 @@ def _insert_after_last_key(table: Any, settings: Mapping[str, object]) -> None:
     while body and body[-1][0] is None:
         trailing_lines.insert(0, body.pop())
     for key, value in settings.items():
-        table[key] = tomlkit.item(value).multiline(len(value) > 1) if isinstance(value, list) else value
+        item: Item = tomlkit.item(value)
+        if isinstance(item, Array):
+            item.multiline(len(item) > 1)
+        table[key] = item
     body.extend(trailing_lines)

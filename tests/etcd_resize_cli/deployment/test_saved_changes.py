@@ -20,6 +20,8 @@ from tests.support.account import stack_kinds
 from tests.support.account.services import ACCOUNT_ID, REGION
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.checkout.sam_settings import read_with_sam
+from tests.support.fakes.recovery.recovery_steps import create_stack
+from tests.support.fakes.stacks.stack import FakeStack
 
 FILE = Path("samconfig.toml")
 HEADER = 'version = 0.1\n[default.deploy.parameters]\nstack_name = "etcd"\n'
@@ -98,6 +100,25 @@ def test_value_that_only_the_stack_has_is_saved(cluster: SimulatedCluster, line:
     write_environment(LISTED.replace("=1", "=5"))
     run(cluster, line)
     assert read_parameters()["ClusterSize"] == "1"
+
+
+def test_move_to_another_zone_saves_the_subnets() -> None:
+    cluster = SimulatedCluster(create_stack(3))
+    write_environment(f'parameter_overrides = "VpcId={VPC} SubnetIds=stale"')
+
+    run(cluster, "replace etcd-2 --zone eu-west-1c")
+
+    assert read_parameters()["SubnetIds"] == "subnet-a,subnet-c,subnet-c"
+
+
+def test_adoption_clears_the_old_endpoints() -> None:
+    stack = FakeStack(existing={"old-1": "10.9.0.1"})
+    stack.resize(3)
+    write_environment(f'parameter_overrides = "VpcId={VPC} ExistingEndpoints=http://10.9.0.1:2379"')
+
+    run(SimulatedCluster(stack), "adopt")
+
+    assert read_parameters()["ExistingEndpoints"] == ""
 
 
 def test_repair_updates_a_listed_marker_in_the_chosen_file(cluster: SimulatedCluster) -> None:
