@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from unittest.mock import Mock
 
 import pytest
 
@@ -28,9 +27,19 @@ def test_options_for_sam_are_explained_only_at_a_terminal(
     assert (printed.out, "is ready" in printed.err) == ("--role-arn arn:role\n", is_terminal)
 
 
-def test_deletion_is_confirmed_on_standard_error(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(role_stacks, "delete_role", Mock())
-    assert FakeAccount().run_command("role", "--delete") == 0
-    assert capsys.readouterr() == ("", "The service role etcd-resize-etcd is deleted.\n")
+def test_deletion_prints_the_command_that_creates_the_same_role(account: FakeAccount) -> None:
+    role_stack = account.cloudformation.add_stack(
+        "etcd-resize-role-etcd",
+        template={"Resources": {}},
+        parameters={"Prefix": "etcd", "Buckets": "files", "Secrets": ""},
+        details={"Tags": [{"Key": "team", "Value": "orders"}]},
+    )
+    account.iam.add_service_role(
+        "etcd-resize-etcd", prefix="etcd", revision="1", boundary="arn:boundary", stack=role_stack.id
+    )
+
+    terminal = account.run("etcd-resize role --delete")
+
+    assert (terminal.exit_status, terminal.stdout) == (0, "")
+    assert "The service role etcd-resize-etcd is deleted.\n" in terminal.stderr
+    assert terminal.stderr.endswith("\n  etcd-resize role --prefix etcd Buckets=files --tag=team=orders\n")
