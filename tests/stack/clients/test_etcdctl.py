@@ -247,7 +247,7 @@ def test_deploy_policy_may_use_the_relay_and_read_only_may_not(world: World, use
 
     messages = user.read_error("get /policy", **sign_in_as_operator(world.playground, "read-only", STACK))
     assert "cannot invoke the proxy function without the permission lambda:InvokeFunction" in messages
-    assert "print the policy again" in messages
+    assert "Print it again with etcd-resize" in messages
 
 
 @pytest.mark.long
