@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from etcd_resize.model.formats.text import format_one_line_command
-from etcd_resize.model.recovery.prefix_restore import GapCause, HistoryGap, RecordedTime
+from etcd_resize.model.recovery.prefix_restore import GapCause, HistoryGap, RecordedTime, RevisionRange
 from etcd_resize.model.recovery.snapshot_names import extract_time
 from etcd_resize.planning.recovery.point_in_time import MAX_AGE_SECONDS, SnapshotTimeline
 
@@ -29,6 +29,8 @@ class PrefixSelection:
     """The time before which the keys are read, in seconds since the epoch, or None for the end of a snapshot."""
     before_revision: int | None = None
     """The revision before which the keys are read, as an alternative to ``before``."""
+    revisions: RevisionRange | None = None
+    """The range whose changes are undone, as another alternative to ``before``."""
 
     def format_command(self, snapshot: str, before: int | None, program: str = "etcd-resize") -> str:
         """Return the indented command that restores these keys from before a time. ``snapshot`` may be empty."""
@@ -38,6 +40,8 @@ class PrefixSelection:
             words += ["--before", f"{datetime.fromtimestamp(before, UTC):%Y-%m-%dT%H:%M:%SZ}"]
         if self.before_revision is not None:
             words += ["--before", f"r{self.before_revision}"]
+        if self.revisions:
+            words += ["--before", str(self.revisions)]
         if self.overwrite:
             words.append("--overwrite")
         return f"  {program} restore {format_one_line_command(*words)}"
@@ -76,6 +80,14 @@ def describe_state(recorded: RecordedTime) -> str:
     if not recorded.time:
         return f"The keys are those of revision {recorded.revision}."
     return f"The keys are those of {format_time(recorded.time)}, at revision {recorded.revision}."
+
+
+def describe_range(revisions: RevisionRange, *, overwrite: bool) -> str:
+    """Return the lines that say which keys a range selects, and what its snapshot cannot know."""
+    return (
+        f"The keys are those that were {'changed' if overwrite else 'deleted'} in {revisions}. A key that was"
+        " written and deleted again after this snapshot counts as missing."
+    )
 
 
 def describe_repetition(snapshot: str, selection: PrefixSelection) -> str:

@@ -13,6 +13,8 @@ from etcd_resize.model.recovery.prefix_restore import (
 
 TOO_LARGE_TEXT = "skipped: too large for a guarded write within etcd's MaxRequestBytes"
 SKIPPED_CATEGORY_TEXTS: Mapping[KeyCategory, str] = {
+    "rewritten": "skipped: written again after the deletion",
+    "created": "skipped: created in this range, so there is no earlier value",
     "leased": "skipped: a key with a lease is a lock or a registration, which its owner writes again",
     "patroni": "skipped: Patroni's keys, because an old sync or failover key can promote the wrong PostgreSQL",
     "reserved": "skipped: the stack's own keys",
@@ -42,7 +44,9 @@ def describe_plan(plan: PrefixRestorePlan, *, overwrite: bool) -> Iterator[str]:
         "cluster-only": "only in the cluster: kept",
     }
     for category, text in compared.items():
-        yield from _describe_tally(plan.get_tally(category), text)
+        tally = plan.get_tally(category)
+        if tally.count or not plan.revisions:
+            yield from _describe_tally(tally, text)
 
     for category, text in SKIPPED_CATEGORY_TEXTS.items():
         if (tally := plan.get_tally(category)).count:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from rich.console import Console
 
 from etcd_resize.model.recovery.key_history import SnapshotHistory
+from etcd_resize.model.recovery.prefix_restore import ReadHistory
 from etcd_resize.model.recovery.snapshot_names import extract_time
 from etcd_resize.planning.recovery.history_search import choose_older_snapshot, list_periods, trace_lineage
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
@@ -80,9 +79,7 @@ class HistorySearch:
 
     def _read_snapshot(self, snapshot: str, before_revision: int | None) -> SnapshotHistory:
         self._console.print(f"Reading {snapshot}")
-        request = replace(
-            self._session.request, action="read-history", source=snapshot, before_revision=before_revision
-        )
+        request = ReadHistory(**self._session.arguments, source=snapshot, before_revision=before_revision)
         with self._console.status("reading the snapshot's history"):
             self._session.copy_into_folder(snapshot)
             return send_request(self._account, self._stack, request)["History"]

@@ -9,12 +9,20 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from botocore.exceptions import BotoCoreError, ClientError
 from rich.console import Console
 
-from etcd_resize.model.recovery.prefix_restore import HistoryGap, PrefixRestorePlan, PrefixRestoreProgress
+from etcd_resize.model.recovery.prefix_restore import (
+    BeginRestore,
+    CompareKeys,
+    CompareRange,
+    HistoryGap,
+    PrefixRestorePlan,
+    PrefixRestoreProgress,
+    WriteKeys,
+)
 from etcd_resize.planning.recovery.point_in_time import SnapshotTimeline
 from etcd_resize.planning.recovery.prefix_restore import format_key
 from etcd_resize_cli.cloud.cloudformation.stacks import (
@@ -86,14 +94,7 @@ def restore_prefix(
             comparison = run.compare_keys(snapshot)
 
         plan = comparison.plan
-        if plan.recorded_time:
-            console.print(point_in_time_texts.describe_state(plan.recorded_time))
-        if selection.before:
-            # Standard output has the names of keys, so a command there would not get the user's --stack.
-            print(point_in_time_texts.describe_repetition(comparison.snapshot, selection), file=sys.stderr)
-        console.print("\n".join(texts.describe_plan(plan, overwrite=selection.overwrite)))
-        if selection.before:
-            print(point_in_time_texts.describe_history_alternative(selection.prefix), file=sys.stderr)
+        _print_preview(comparison, selection, console)
 
         comparison.check_no_obstacle()
         if dry_run:
@@ -114,6 +115,22 @@ def restore_prefix(
         raise
 
     console.print("\n".join(texts.describe_outcome(run.write_keys(comparison))))
+
+
+def _print_preview(comparison: PrefixComparison, selection: PrefixSelection, console: Console) -> None:
+    """Print which keys were compared, and what the plan does with them."""
+    plan = comparison.plan
+    if plan.recorded_time:
+        console.print(point_in_time_texts.describe_state(plan.recorded_time))
+    if plan.revisions:
+        console.print(point_in_time_texts.describe_range(plan.revisions, overwrite=selection.overwrite))
+    if selection.before:
+        # Standard output has the names of keys, so a command there would not get the user's --stack.
+        print(point_in_time_texts.describe_repetition(comparison.snapshot, selection), file=sys.stderr)
+
+    console.print("\n".join(texts.describe_plan(plan, overwrite=selection.overwrite)))
+    if selection.before:
+        print(point_in_time_texts.describe_history_alternative(selection.prefix), file=sys.stderr)
 
 
 @contextmanager
@@ -149,12 +166,6 @@ class PrefixRestoreRun:
         self._has_taken_snapshot = False
 
         self._session = RestoreSession(account, stack, selection.prefix)
-        self._request = replace(
-            self._session.request,
-            overwrite=selection.overwrite,
-            before=selection.before,
-            before_revision=selection.before_revision,
-        )
 
     @property
     def copy_uri(self) -> str:
@@ -173,9 +184,17 @@ class PrefixRestoreRun:
 
     def compare_keys(self, snapshot: str) -> PrefixComparison:
         """Compare the cluster with the selected keys. Raise CommandError if no snapshot has the state at their time."""
+        request = BeginRestore(**self._session.arguments, source="")
         with self._console.status("checking the cluster"):
-            response = send_request(self._account, self._stack, self._request)
+            response = send_request(self._account, self._stack, request)
         empty_plan = response["Plan"]
+
+        if self._selection.revisions and not response.get("KnowsRanges"):
+            history = point_in_time_texts.format_history_command(self._selection.prefix)
+            raise CommandError(
+                "the stack's functions cannot restore a range of revisions, so no key was written: upgrade them with"
+                f" etcd-resize deploy. For commands that work without an upgrade, run {history}"
+            )
 
         before = self._selection.before
         if before is None:
@@ -248,7 +267,6 @@ class PrefixRestoreRun:
 
     def _compare_with_snapshot(self, snapshot: str, plan: PrefixRestorePlan) -> PrefixComparison:
         """Complete an empty plan. Raise _MissingStateError if the snapshot lacks the state at the selected time."""
-        request = replace(self._request, action="compare", source=snapshot)
         with self._console.status("copying the snapshot") as spinner:
             self._session.copy_into_folder(snapshot)
 
@@ -256,20 +274,47 @@ class PrefixRestoreRun:
             self._console.print(f"Comparing the keys under {prefix} in {self._stack.name} with {snapshot}")
             spinner.update("reading the snapshot, and comparing the keys")
             while True:
-                response = send_request(self._account, self._stack, replace(request, plan=plan))
+                response = send_request(self._account, self._stack, self._build_comparison(snapshot, plan))
                 if "Gap" in response:
                     raise _MissingStateError(response["Gap"])
 
                 plan = response["Plan"]
-                if (request.before or request.before_revision is not None) and not plan.recorded_time:
-                    # Such a plan would restore the state at the end of the snapshot.
-                    raise CommandError(
-                        "the stack's functions have ignored --before, so no key was written: run etcd-resize status"
-                    )
+                self._check_plan_follows_selection(plan)
                 if plan.next_key is None:
                     return PrefixComparison(snapshot, plan, response["Obstacle"])
                 if compared := sum(tally.count for tally in plan.tallies.values()):
                     self._console.print(f"  {texts.format_key_count(compared)} compared")
+
+    def _build_comparison(self, snapshot: str, plan: PrefixRestorePlan) -> CompareKeys | CompareRange:
+        """Return the request that extends the plan."""
+        selection, arguments = self._selection, self._session.arguments
+        if selection.revisions:
+            return CompareRange(
+                **arguments,
+                source=snapshot,
+                plan=plan,
+                revisions=selection.revisions,
+                overwrite=selection.overwrite,
+            )
+
+        return CompareKeys(
+            **arguments,
+            source=snapshot,
+            plan=plan,
+            overwrite=selection.overwrite,
+            before=selection.before,
+            before_revision=selection.before_revision,
+        )
+
+    def _check_plan_follows_selection(self, plan: PrefixRestorePlan) -> None:
+        """Raise CommandError unless a reply confirms ``--before``. A rollback can come between any two requests."""
+        selection = self._selection
+        needs_recorded_time = selection.before or selection.before_revision is not None
+        if plan.revisions != selection.revisions or (needs_recorded_time and not plan.recorded_time):
+            # Such a plan would restore the state at the end of the snapshot.
+            raise CommandError(
+                "the stack's functions have ignored --before, so no key was written: run etcd-resize status"
+            )
 
     # --- The writes ---
 
@@ -286,11 +331,14 @@ class PrefixRestoreRun:
         try:
             with self._console.status("restoring"):
                 while progress.finished_batches < len(plan.batches):
-                    response = send_request(
-                        self._account,
-                        self._stack,
-                        replace(self._request, action="write", plan=plan, progress=progress),
+                    request = WriteKeys(
+                        **self._session.arguments,
+                        source="",
+                        plan=plan,
+                        overwrite=self._selection.overwrite,
+                        progress=progress,
                     )
+                    response = send_request(self._account, self._stack, request)
                     previous, progress = progress, response["Progress"]
                     if progress.backup_uri != previous.backup_uri:
                         self._console.print(f"The present values are saved in {progress.backup_uri}")

@@ -1,17 +1,17 @@
 """Restore the keys under one prefix while the cluster keeps running, for ``etcd-resize restore --prefix``.
 
-The command sends three actions, and repeats the last two until they have finished:
+The command sends three requests, and repeats the last two until they have finished:
 
-    begin     checks the cluster, and notes its revision
-    compare   compares the snapshot with the cluster, and stores the resulting writes as batches in the bucket
-    write     applies the batches, after the user has confirmed the plan
+    BeginRestore                checks the cluster, and notes its revision
+    CompareKeys, CompareRange   compares the snapshot with the cluster, and stores the writes as batches in the bucket
+    WriteKeys                   applies the batches, after the user has confirmed the plan
 
-Without TLS, the action ``create-secret`` comes first. It stores the secret that the command must read as its proof.
+Without TLS, ``CreateSecret`` comes first. It stores the secret that the command must read as its proof.
 
-``etcd-resize history`` needs the same proof. Its two actions only read, and need no quorum:
+``etcd-resize history`` needs the same proof. Its two requests only read, and need no quorum:
 
-    begin-history   shows that the function knows revisions, and returns the time of the last recovery
-    read-history    lists the deletions and overwrites in a snapshot
+    BeginHistory   says whether the function knows ranges, and returns the time of the last recovery
+    ReadHistory    lists the deletions and overwrites in a snapshot
 
 Only the planned writes are applied, and each one only if its key is still as the comparison found it. So the restore
 needs no lock, and can be interrupted or repeated at any time. Neither keys nor values are logged.
@@ -40,7 +40,8 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import REPAIR_COMMAND, EtcdResizeError, Refused, Retryable
 from etcd_resize.etcd.bolt import ReadAt
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
-from etcd_resize.model.formats.serialization import from_dict
+from etcd_resize.model.formats.operation import index_routes
+from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
 from etcd_resize.model.probes.key_values import (
@@ -55,19 +56,31 @@ from etcd_resize.model.records import State
 from etcd_resize.model.recovery.prefix_restore import (
     SNAPSHOT_FILE,
     Batch,
+    BeginHistory,
+    BeginHistoryReply,
+    BeginRestore,
+    BeginRestoreReply,
+    CompareKeys,
+    CompareRange,
+    ComparisonReply,
+    CreateSecret,
     HistoryGap,
+    HistoryReply,
     KeyCategory,
     KeyTally,
     PrefixRestorePlan,
     PrefixRestoreProgress,
-    PrefixRestoreReply,
     PrefixRestoreRequest,
+    ReadHistory,
+    WriteKeys,
+    WriteReply,
     format_proof_key,
     format_run_folder,
 )
 from etcd_resize.planning.recovery import prefix_restore as decisions
 from etcd_resize.planning.recovery.patroni import is_patroni_marker_key
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
+from etcd_resize.recovery.range_index import RangeIndex
 from etcd_resize.recovery.snapshot_history import read_history
 from etcd_resize.recovery.snapshot_index import SnapshotIndex, download_and_read_snapshot, index_keys
 
@@ -95,23 +108,31 @@ _T = TypeVar("_T")
 def handle_prefix_restore_request(
     services: Services, folder: PrefixRestoreFolder, event: object, budget: float
 ) -> dict[str, Any]:
-    """Run one action of ``etcd-resize restore --prefix`` within ``budget`` seconds, and return the reply.
+    """Handle one request of ``etcd-resize restore --prefix`` within ``budget`` seconds, and return the reply.
 
-    ``PrefixRestoreRequest`` describes the event. A refusal is returned under the key "Refused", because a raised
-    error would fire an alarm.
+    The subclasses of ``PrefixRestoreRequest`` describe the event. A refusal is returned under the key "Refused",
+    because a raised error would fire an alarm.
     """
     try:
-        request = from_dict(PrefixRestoreRequest, event)
-        stack = ManagedStack(services, request.stack)
-        if request.action == "create-secret":
-            _create_secret_if_missing(stack, folder)
+        action = event.get("action") if isinstance(event, dict) else None
+        if action == CreateSecret.wire_name:
+            _create_secret_if_missing(ManagedStack(services, from_dict(CreateSecret, event).stack), folder)
             return {}
 
-        restore = PrefixRestore(stack, folder, request, budget)
-        logger.info("restore of a prefix in %s: %r", request.stack, request.action)
-        return request.serialize_response(restore.run_action())
+        route = ROUTES.get(str(action))
+        if route is None:
+            raise _build_unknown_request_error()
+
+        request: Any = from_dict(route.operation, event)
+        restore = PrefixRestore(ManagedStack(services, request.stack), folder, request, budget)
+        logger.info("restore of a prefix in %s: %r", request.stack, action)
+        return to_dict(route.handler(restore, request))
     except EtcdResizeError as reason:
         return {"Refused": str(reason)}
+
+
+def _build_unknown_request_error() -> Refused:
+    return Refused("the stack's functions do not understand this request", "run etcd-resize deploy first")
 
 
 def _create_secret_if_missing(stack: ManagedStack, folder: PrefixRestoreFolder) -> None:
@@ -129,7 +150,11 @@ class PrefixRestore:
     """One invocation of the function for a restore of a prefix. The methods raise Refused."""
 
     def __init__(
-        self, stack: ManagedStack, folder: PrefixRestoreFolder, request: PrefixRestoreRequest, budget: float
+        self,
+        stack: ManagedStack,
+        folder: PrefixRestoreFolder,
+        request: PrefixRestoreRequest[Any],
+        budget: float,
     ) -> None:
         """Verify the caller's proof of access, the prefix and the state of the stack."""
         self._stack = stack
@@ -144,7 +169,7 @@ class PrefixRestore:
             raise Refused("the request does not prove access to the cluster's keys", "run the command again")
 
         self._prefix = decode_key(request.prefix)
-        if request.action != "read-history":
+        if not isinstance(request, ReadHistory):
             decisions.check_prefix(self._prefix)
         self._gateway = stack.connect(self._state)
 
@@ -156,24 +181,13 @@ class PrefixRestore:
         expected = hashlib.sha256(secret or b"").hexdigest()
         return bool(secret) and hmac.compare_digest(expected.encode(), self._request.proof.encode())
 
-    def run_action(self) -> PrefixRestoreReply:
-        """Run the action of the request."""
-        action, plan = self._request.action, self._request.plan
-        if action == "begin":
-            return self.begin()
-        if action == "compare" and plan:
-            return self.compare(plan)
-        if action == "write" and plan and plan.next_key is None:
-            return self.write(plan, self._request.progress)
-        if action == "begin-history":
-            return {"RecoveredAt": self._state.recovery.started_at}
-        if action == "read-history":
-            return self.list_changes()
-        raise Refused("the stack's functions do not understand this request", "run etcd-resize deploy first")
+    def begin_history(self, _request: BeginHistory) -> BeginHistoryReply:
+        """Return the start of the last recovery, and say that this function knows ranges."""
+        return {"RecoveredAt": self._state.recovery.started_at, "KnowsRanges": True}
 
-    def list_changes(self) -> PrefixRestoreReply:
+    def list_changes(self, request: ReadHistory) -> HistoryReply:
         """Return the deletions and overwrites in the snapshot."""
-        reader = partial(read_history, prefix=self._prefix, before_revision=self._request.before_revision)
+        reader = partial(read_history, prefix=self._prefix, before_revision=request.before_revision)
         with self._read_snapshot(reader, "read the history") as history:
             return {"History": history}
 
@@ -181,23 +195,19 @@ class PrefixRestore:
         chunks = self._folder.stream_object(self._run_folder + SNAPSHOT_FILE)
         return download_and_read_snapshot(chunks, self._request.source, reader, purpose)
 
-    def begin(self) -> PrefixRestoreReply:
+    def begin(self, _request: BeginRestore) -> BeginRestoreReply:
         """Check that the cluster serves the functions, and return an empty plan with its current revision."""
         view = self._call_with_retries(self._read_view_with_quorum)
         page = self._call_with_retries(
             lambda: self._gateway.read_key_page(self._prefix, self._prefix + b"\0")
         )
         plan = PrefixRestorePlan(view.cluster_id, page.revision, encode_key(self._prefix))
-        return {"Plan": plan, "RecoveredAt": self._state.recovery.started_at}
+        return {"Plan": plan, "RecoveredAt": self._state.recovery.started_at, "KnowsRanges": True}
 
     # --- The comparison ---
 
-    def compare(self, plan: PrefixRestorePlan) -> PrefixRestoreReply:
-        """Extend the plan until it is complete or the time is up. Each invocation takes at least one step.
-
-        With a complete plan, the key "Obstacle" of the reply says why it cannot be applied, if there is a reason.
-        """
-        request = self._request
+    def compare_keys(self, request: CompareKeys) -> ComparisonReply:
+        """Compare the cluster with the keys that exist at one point of the snapshot's history."""
         reader = partial(
             index_keys, prefix=self._prefix, before=request.before, before_revision=request.before_revision
         )
@@ -206,37 +216,64 @@ class PrefixRestore:
                 return {"Gap": index}
 
             decisions.check_snapshot_has_keys(index.keys, self._prefix, request.source, index.recorded_time)
-            plan = replace(plan, recorded_time=index.recorded_time)
-            while plan.next_key is not None:
-                plan = self._compare_next_keys(plan, index, decode_key(plan.next_key))
-                if self._clock.monotonic() >= self._deadline - COMPARE_RESERVE_SECONDS:
-                    break
+            plan = replace(request.plan, recorded_time=index.recorded_time)
+            return self._extend_plan(plan, index, overwrite=request.overwrite)
+
+    def compare_range(self, request: CompareRange) -> ComparisonReply:
+        """Compare the cluster with the keys that a range of revisions has deleted or changed."""
+        revisions, overwrite = request.revisions, request.overwrite
+        reader = partial(RangeIndex, prefix=self._prefix, revisions=revisions, overwrite=overwrite)
+        with self._read_snapshot(reader, "restore keys") as index:
+            decisions.check_range_has_keys(
+                index.keys, self._prefix, request.source, revisions, overwrite=overwrite
+            )
+            plan = replace(request.plan, revisions=revisions)
+            return self._extend_plan(plan, index, overwrite=overwrite)
+
+    def _extend_plan(
+        self, plan: PrefixRestorePlan, index: SnapshotIndex, *, overwrite: bool
+    ) -> ComparisonReply:
+        """Extend the plan until it is complete or the time is up. Each invocation takes at least one step.
+
+        With a complete plan, the key "Obstacle" of the reply says why it cannot be applied, if there is a reason.
+        """
+        while plan.next_key is not None:
+            plan = self._compare_next_keys(plan, index, decode_key(plan.next_key), overwrite=overwrite)
+            if self._clock.monotonic() >= self._deadline - COMPARE_RESERVE_SECONDS:
+                break
         if plan.next_key is not None:
             return {"Plan": plan}
+
         logger.info("the plan writes %d keys", plan.write_count)
         obstacle = self._find_write_obstacle(self._read_view_of_planned_cluster(plan), plan.batches)
         return {"Plan": plan, "Obstacle": str(obstacle) if obstacle else ""}
 
     def _compare_next_keys(
-        self, plan: PrefixRestorePlan, index: SnapshotIndex, start: bytes
+        self, plan: PrefixRestorePlan, index: SnapshotIndex, start: bytes, *, overwrite: bool
     ) -> PrefixRestorePlan:
         """Compare one page of keys from ``start`` on, store the resulting writes, and return the extended plan."""
         keys, next_key = index.select_keys(start, COMPARE_KEYS, COMPARE_BYTES)
         end = next_key or decisions.compute_range_end(self._prefix)
+        if plan.revisions and keys:
+            # A range may select a few keys among millions, and its plan does not list the others.
+            start, end = keys[0], keys[-1] + b"\0"
+
         page = self._call_with_retries(lambda: self._gateway.read_key_page(start, end))
         if page.next_key:
             keys = keys[: bisect_left(keys, page.next_key)]
             next_key = page.next_key
+
         patroni_prefixes = index.patroni_prefixes | self._find_live_patroni_prefixes(keys, page)
         rules = decisions.RestoreRules(
-            self._request.overwrite, plan.revision, self._get_max_request_bytes(), patroni_prefixes
+            overwrite, plan.revision, self._get_max_request_bytes(), patroni_prefixes
         )
         keys_by_category = defaultdict[KeyCategory, list[bytes]](list)
-        keys_by_category["cluster-only"] = sorted(page.keys.keys() - set(keys))
+        if not plan.revisions:
+            keys_by_category["cluster-only"] = sorted(page.keys.keys() - set(keys))
 
         def plan_writes() -> Iterator[GuardedWrite]:
             for key in keys:
-                category, write = rules.plan_key(key, *index.read_value_and_lease(key), page.keys.get(key))
+                category, write = index.plan_key(key, rules, page.keys.get(key))
                 keys_by_category[category].append(key)
                 if write:
                     yield write
@@ -276,15 +313,17 @@ class PrefixRestore:
 
     # --- The writes ---
 
-    def write(self, plan: PrefixRestorePlan, progress: PrefixRestoreProgress) -> PrefixRestoreReply:
+    def write(self, request: WriteKeys) -> WriteReply:
         """Apply the next batches of the plan for a few seconds, and return the progress.
 
         If the plan overwrites keys, the first invocation only takes a snapshot, so that the command can name that
         snapshot before anything is overwritten.
         """
-        needs_backup = (
-            self._request.overwrite and plan.get_tally("different").count and not progress.backup_uri
-        )
+        plan, progress = request.plan, request.progress
+        if plan.next_key is not None:
+            raise _build_unknown_request_error()
+
+        needs_backup = request.overwrite and plan.get_tally("different").count and not progress.backup_uri
         deadline = min(self._deadline, self._clock.monotonic() + WRITE_SECONDS)
 
         while progress.finished_batches < len(plan.batches):
@@ -361,3 +400,14 @@ class PrefixRestore:
             previous, self._state = self._state, self._reload_state()
             decisions.check_same_cluster(self._state.cluster_id, previous.cluster_id)
             self._gateway = self._stack.connect(self._state)
+
+
+ROUTES = index_routes(
+    BeginRestore.route_to(PrefixRestore.begin),
+    CompareKeys.route_to(PrefixRestore.compare_keys),
+    CompareRange.route_to(PrefixRestore.compare_range),
+    WriteKeys.route_to(PrefixRestore.write),
+    BeginHistory.route_to(PrefixRestore.begin_history),
+    ReadHistory.route_to(PrefixRestore.list_changes),
+)
+"""The handler of each request that needs the proof of access."""

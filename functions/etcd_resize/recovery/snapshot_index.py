@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import tempfile
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TypeVar
 
@@ -13,9 +13,14 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.bolt import ReadAt
 from etcd_resize.model.membership import HEALTH_KEY
-from etcd_resize.model.recovery.prefix_restore import HistoryGap, RecordedTime
+from etcd_resize.model.probes.key_values import GuardedWrite, LiveKey
+from etcd_resize.model.recovery.prefix_restore import HistoryGap, KeyCategory, RecordedTime
 from etcd_resize.planning.recovery.point_in_time import check_revision_is_in_history, choose_recorded_time
-from etcd_resize.planning.recovery.prefix_restore import find_patroni_prefixes, list_boundary_patroni_markers
+from etcd_resize.planning.recovery.prefix_restore import (
+    RestoreRules,
+    find_patroni_prefixes,
+    list_boundary_patroni_markers,
+)
 
 MAX_INDEX_BYTES = 220 * 1024**2
 """The memory that the index may use. This is enough for about a million keys, and fits into the function's 512 MB."""
@@ -29,41 +34,27 @@ _T = TypeVar("_T")
 
 
 class SnapshotIndex:
-    """The keys that exist under a prefix at one revision of a snapshot."""
+    """The keys under a prefix that a restore compares, and the locations of their values in a snapshot."""
 
     keys: list[bytes]
     """The keys in ascending order."""
     patroni_prefixes: set[bytes]
     """The prefixes of the snapshot's Patroni clusters that lie under the indexed prefix, or that contain it."""
 
-    def __init__(self, read: ReadAt, prefix: bytes, recorded_time: RecordedTime | None = None) -> None:
-        """Read the revisions up to ``recorded_time``, or all. Raise Refused if the index would not fit into memory."""
+    def __init__(
+        self,
+        read: ReadAt,
+        prefix: bytes,
+        locations: Mapping[bytes, int],
+        patroni_prefixes: set[bytes],
+        recorded_time: RecordedTime | None = None,
+    ) -> None:
+        """Index those keys of ``locations`` that lie under the prefix."""
+        self.keys = sorted(key for key in locations if key.startswith(prefix))
+        self.patroni_prefixes = patroni_prefixes
         self.recorded_time = recorded_time
         self._read = read
-        self._locations = dict[bytes, int]()
-
-        index_bytes = 0
-        outer_markers = set(list_boundary_patroni_markers([prefix]))
-        revision = recorded_time.revision if recorded_time else None
-        for key, offset, length in snapshot_file.iter_record_locations(read, revision):
-            if not (key.startswith(prefix) or key in outer_markers):
-                continue
-            if self._locations.pop(key, None) is not None:
-                index_bytes -= len(key) + INDEX_ENTRY_BYTES
-            if length:
-                self._locations[key] = offset * LENGTH_LIMIT + length
-                index_bytes += len(key) + INDEX_ENTRY_BYTES
-            if index_bytes > MAX_INDEX_BYTES:
-                raise Refused(
-                    f"it has more than {len(self._locations):,} keys under this prefix, which exceeds the"
-                    " function's memory",
-                    "restore longer prefixes one after another",
-                )
-
-        self.keys = sorted(key for key in self._locations if key.startswith(prefix))
-        self.patroni_prefixes = find_patroni_prefixes(
-            self._locations, lambda key: self.read_value_and_lease(key)[0]
-        )
+        self._locations = locations
 
     def select_keys(self, start: bytes, max_count: int, max_bytes: int) -> tuple[list[bytes], bytes]:
         """Return the keys from ``start`` on until a limit is reached, and the key after them or empty bytes."""
@@ -79,7 +70,50 @@ class SnapshotIndex:
 
     def read_value_and_lease(self, key: bytes) -> tuple[bytes, int]:
         """Return the value of a key, and the ID of its lease or 0."""
-        return snapshot_file.parse_value_and_lease(self._read(*divmod(self._locations[key], LENGTH_LIMIT)))
+        return read_value_and_lease(self._read, self._locations[key])
+
+    def plan_key(
+        self, key: bytes, rules: RestoreRules, live: LiveKey | None
+    ) -> tuple[KeyCategory, GuardedWrite | None]:
+        """Return the category of one key, and the write that restores it if there is one."""
+        return rules.plan_key(key, *self.read_value_and_lease(key), live)
+
+
+def read_value_and_lease(read: ReadAt, location: int) -> tuple[bytes, int]:
+    """Return the value in the record at a packed location, and the ID of its lease or 0."""
+    return snapshot_file.parse_value_and_lease(read(*divmod(location, LENGTH_LIMIT)))
+
+
+def check_index_size(index_bytes: int, key_count: int) -> None:
+    """Raise Refused if an index does not fit into memory."""
+    if index_bytes > MAX_INDEX_BYTES:
+        raise Refused(
+            f"it has more than {key_count:,} keys under this prefix, which exceeds the function's memory",
+            "restore longer prefixes one after another",
+        )
+
+
+def _index_state(read: ReadAt, prefix: bytes, recorded_time: RecordedTime | None = None) -> SnapshotIndex:
+    """Index the keys that exist at ``recorded_time``, or at the end. Raise Refused if they exceed the memory."""
+    locations = dict[bytes, int]()
+    index_bytes = 0
+    outer_markers = set(list_boundary_patroni_markers([prefix]))
+    revision = recorded_time.revision if recorded_time else None
+
+    for key, offset, length in snapshot_file.iter_record_locations(read, revision):
+        if not (key.startswith(prefix) or key in outer_markers):
+            continue
+        if locations.pop(key, None) is not None:
+            index_bytes -= len(key) + INDEX_ENTRY_BYTES
+        if length:
+            locations[key] = offset * LENGTH_LIMIT + length
+            index_bytes += len(key) + INDEX_ENTRY_BYTES
+        check_index_size(index_bytes, len(locations))
+
+    patroni_prefixes = find_patroni_prefixes(
+        locations, lambda key: read_value_and_lease(read, locations[key])[0]
+    )
+    return SnapshotIndex(read, prefix, locations, patroni_prefixes, recorded_time)
 
 
 def parse_recorded_time(value: bytes) -> int:
@@ -103,13 +137,13 @@ def index_keys(
     """
     if before_revision is not None:
         check_revision_is_in_history(before_revision, *snapshot_file.read_revision_range(read))
-        return SnapshotIndex(read, prefix, RecordedTime(0, before_revision - 1))
+        return _index_state(read, prefix, RecordedTime(0, before_revision - 1))
     if before is None:
-        return SnapshotIndex(read, prefix)
+        return _index_state(read, prefix)
 
     compacted_revision, _ = snapshot_file.read_revision_range(read)
     choice = choose_recorded_time(_iter_recorded_times(read), compacted_revision, before)
-    return choice if isinstance(choice, HistoryGap) else SnapshotIndex(read, prefix, choice)
+    return choice if isinstance(choice, HistoryGap) else _index_state(read, prefix, choice)
 
 
 @contextmanager

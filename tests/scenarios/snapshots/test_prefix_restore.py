@@ -24,7 +24,7 @@ def run(world: FakeStack, tmp_path: Path) -> RestoreRun:
 
 
 def test_plan_whose_comparison_is_unfinished_is_not_written(world: FakeStack, run: RestoreRun) -> None:
-    run.plan = PrefixRestorePlan(world.etcd.cluster_id, 1, next_key=run.request.prefix)
+    run.plan = PrefixRestorePlan(world.etcd.cluster_id, 1, next_key=run.arguments["prefix"])
     with pytest.raises(RefusalError, match="do not understand this request"):
         run.write_once()
 

@@ -10,10 +10,9 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import create_client
-from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.probes.key_values import encode_key
-from etcd_resize.model.recovery.prefix_restore import PrefixRestoreRequest
+from etcd_resize.model.recovery.prefix_restore import BeginRestore
 from etcd_resize.planning.recovery.point_in_time import MARGIN_SECONDS
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
@@ -76,10 +75,10 @@ def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
     assert "/config/" not in logs
     assert world.fingerprint_machines() == machines
 
-    request = PrefixRestoreRequest(
-        f"{world.stack}/stacks/{world.stack}", "0" * 32, "begin", "", encode_key(b"/config/"), snapshot
+    request = BeginRestore(
+        f"{world.stack}/stacks/{world.stack}", "0" * 32, "", encode_key(b"/config/"), snapshot
     )
-    response = playground.invoke_function(world.stack, "Provider", {"restore_prefix": to_dict(request)})
+    response = playground.invoke_function(world.stack, "Provider", request.build_event())
     assert response["Refused"].startswith("the request does not prove access")
 
     history = shell.run_commands(

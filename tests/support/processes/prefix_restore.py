@@ -21,7 +21,6 @@ from etcd_resize.model.recovery.prefix_restore import (
     SNAPSHOT_FILE,
     PrefixRestorePlan,
     PrefixRestoreProgress,
-    PrefixRestoreRequest,
     format_proof_key,
     format_run_folder,
 )
@@ -84,19 +83,20 @@ class RestoreRun:
         self.run_folder = bucket / format_run_folder("etcd", run)
         self.run_folder.mkdir(parents=True)
         (self.run_folder / SNAPSHOT_FILE).symlink_to(snapshot)
-        request = PrefixRestoreRequest(
-            STATE_PREFIX,
-            run,
-            "create-secret",
-            "",
-            encode_key(prefix),
-            snapshot.name,
-            overwrite,
-            before=before,
-        )
-        handle_prefix_restore_request(services, self.folder, to_dict(request), LAMBDA_BUDGET_SECONDS)
+        self.arguments: dict[str, Any] = {
+            "stack": STATE_PREFIX,
+            "run": run,
+            "proof": "",
+            "prefix": encode_key(prefix),
+            "source": snapshot.name,
+            "overwrite": overwrite,
+            "before": before,
+        }
+        """The arguments of each request. The function ignores those that a request does not have."""
+        event = {**self.arguments, "action": "create-secret"}
+        handle_prefix_restore_request(services, self.folder, event, LAMBDA_BUDGET_SECONDS)
         secret = self.folder.read_object(format_proof_key("etcd")) or b""
-        self.request = replace(request, proof=hashlib.sha256(secret).hexdigest())
+        self.arguments["proof"] = hashlib.sha256(secret).hexdigest()
         self.progress = PrefixRestoreProgress()
         self.budget, self.obstacle = LAMBDA_BUDGET_SECONDS, ""
         self.actions = list[str]()
@@ -105,7 +105,7 @@ class RestoreRun:
     def send(self, action: Any, **fields: Any) -> dict[str, Any]:
         """Send one request, and return the reply. Raise RefusalError if the function refuses it."""
         self.actions.append(action)
-        event = to_dict(replace(self.request, action=action, **fields))
+        event = to_dict({**self.arguments, "action": action, **fields})
         reply = to_dict(handle_prefix_restore_request(self.services, self.folder, event, self.budget))
         if "Refused" in reply:
             raise RefusalError(reply["Refused"])

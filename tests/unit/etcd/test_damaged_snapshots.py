@@ -21,7 +21,7 @@ from etcd_resize.model.recovery.patroni import PatroniHandling
 from etcd_resize.planning.access.users import compute_usage_by_prefix
 from etcd_resize.planning.recovery.snapshot_edit import read_and_plan_snapshot_edit, read_patroni_clusters
 from etcd_resize.recovery.snapshot_history import read_history
-from etcd_resize.recovery.snapshot_index import SnapshotIndex
+from etcd_resize.recovery.snapshot_index import SnapshotIndex, index_keys
 from tests.support.fakes.builders.snapshots import PAGE_BYTES, build_snapshot
 from tests.support.fakes.services.restore_source import SNAPSHOT_URI, FakeS3Client
 
@@ -106,7 +106,8 @@ def count_keys(file: CountingFile) -> int:
 
 
 def read_prefix(file: CountingFile) -> list[tuple[bytes, int]]:
-    index = SnapshotIndex(file.read, b"/service/")
+    index = index_keys(file.read, b"/service/")
+    assert isinstance(index, SnapshotIndex)
     return [index.read_value_and_lease(key) for key in index.keys]
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import Refused
 from etcd_resize.instance.agent import REVISION_BUMP
-from etcd_resize.model.recovery.prefix_restore import HistoryGap, RecordedTime
+from etcd_resize.model.recovery.prefix_restore import HistoryGap, RecordedTime, RevisionRange
 from etcd_resize.model.recovery.snapshot_names import extract_revision, extract_time, is_permanent
 
 WRITE_DEADLINE_SECONDS = 45
@@ -61,6 +61,22 @@ def check_revision_is_in_history(revision: int, compacted_revision: int, last_re
             f"its history begins after revision {compacted_revision}, and so lacks the state before r{revision}",
             remedy,
         )
+
+
+def check_range_order(revisions: RevisionRange) -> None:
+    """Raise Refused if a range ends before it begins."""
+    if revisions.last < revisions.first:
+        raise Refused(
+            f"the range {revisions} ends before it begins",
+            "write both revisions in full, with the earlier one first, like r48214-48230",
+        )
+
+
+def check_range_is_in_history(revisions: RevisionRange, compacted_revision: int, last_revision: int) -> None:
+    """Raise Refused unless a snapshot has each revision of a range, and the complete state before it."""
+    check_range_order(revisions)
+    check_revision_is_in_history(revisions.first, compacted_revision, last_revision)
+    check_revision_is_in_history(revisions.last, compacted_revision, last_revision)
 
 
 def count_recoveries(earlier_revision: int, later_revision: int) -> int:

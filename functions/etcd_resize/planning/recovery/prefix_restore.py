@@ -14,7 +14,13 @@ from etcd_resize.model.membership import (
     ClusterView,
 )
 from etcd_resize.model.probes.key_values import GuardedWrite, LiveKey
-from etcd_resize.model.recovery.prefix_restore import Batch, KeyCategory, KeyTally, RecordedTime
+from etcd_resize.model.recovery.prefix_restore import (
+    Batch,
+    KeyCategory,
+    KeyTally,
+    RecordedTime,
+    RevisionRange,
+)
 from etcd_resize.planning.access.users import RESERVED_PREFIX
 from etcd_resize.planning.recovery import patroni
 from etcd_resize.planning.recovery.leases import MAX_NAME_BYTES, format_printable
@@ -67,6 +73,22 @@ def check_snapshot_has_keys(
         )
     if all(key.startswith(_RESERVED_PREFIX) for key in keys):
         raise _build_reserved_keys_error()
+
+
+def check_range_has_keys(
+    keys: Collection[bytes], prefix: bytes, source: str, revisions: RevisionRange, *, overwrite: bool
+) -> None:
+    """Raise Refused if ``keys``, which a range of the snapshot ``source`` selects under the prefix, are empty."""
+    if keys:
+        return
+
+    change = "changed" if overwrite else "deleted"
+    remedy = "check the prefix and the range" + (
+        "" if overwrite else ", or add --overwrite to undo overwrites"
+    )
+    raise Refused(
+        f"no key under {format_name(format_key(prefix))} was {change} in {revisions} of {source}", remedy
+    )
 
 
 def _build_reserved_keys_error() -> Refused:
@@ -143,6 +165,18 @@ class RestoreRules:
             return "changed", None
         write = GuardedWrite(key, value, live.mod_revision if live else 0)
         return ("too-large", None) if write.size >= self.max_request_bytes else (category, write)
+
+    def plan_deleted_key(
+        self, key: bytes, value: bytes, lease: int, live: LiveKey | None, *, is_rewritten: bool
+    ) -> tuple[KeyCategory, GuardedWrite | None]:
+        """Plan a key that a range has deleted, as ``plan_key`` does, but leave it alone if it was written again.
+
+        ``is_rewritten`` means that the snapshot has such a write. A live key shows one, too.
+        """
+        category = self._compare_key(key, value, lease, live)
+        if category == "different" or (category == "missing" and is_rewritten):
+            return "rewritten", None
+        return self.plan_key(key, value, lease, live)
 
     def _compare_key(self, key: bytes, value: bytes, lease: int, live: LiveKey | None) -> KeyCategory:
         if key.startswith(_RESERVED_PREFIX):

@@ -17,7 +17,8 @@ from etcd_resize.model.formats.operation import FunctionOperation
 from etcd_resize.model.formats.serialization import from_dict, map_fields_to_json_keys, to_dict
 from etcd_resize.model.health.divergence import IsolationRequest
 from etcd_resize.model.maintenance import maintenance_operations as upkeep
-from etcd_resize.model.recovery.prefix_restore import PrefixRestoreRequest
+from etcd_resize.model.recovery import prefix_restore as keys
+from etcd_resize.model.recovery.key_history import KeyChanges, SnapshotHistory
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.errors import CommandError
@@ -28,6 +29,13 @@ CLIENT = {"stack": "s", "name": "orders"}
 CERTIFICATE = {
     "name": "orders", "serial": "1a", "expires": 1.5, "authorities": [1], "kubernetes": False, "secret": "",
     "revoked": False, "state": "valid",
+}  # fmt: skip
+RUN = {"stack": "s", "run": "r", "proof": "p", "prefix": "Lw==", "source": "s3://b/k"}
+RUN_ARGUMENTS = ("s", "r", "p", "Lw==", "s3://b/k")
+PLAN = keys.PrefixRestorePlan(1, 10, None)
+PLAN_JSON: dict[str, Any] = {
+    "cluster_id": 1, "revision": 10, "next_key": None, "tallies": {}, "batches": [], "recorded_time": None,
+    "revisions": None,
 }  # fmt: skip
 RECOVERY = {
     "stack": "s",
@@ -91,13 +99,27 @@ RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any
     (RecoveryRequest("s", "r", leases="keep", min_revision=0, keep_data_of="etcd-1", give_up=("etcd-2",)), "resize",
      {"recover": {**RECOVERY, "leases": "keep", "give_up": ["etcd-2"], "least": 0, "own_data": "etcd-1"}},
      {"Refused": "it has failed"}),
-    (PrefixRestoreRequest("s", "r", "create-secret", "", "Lw==", "s3://b/k"), "resize",
-     {"restore_prefix": {"stack": "s", "run": "r", "action": "create-secret", "proof": "", "prefix": "Lw==",
-                         "source": "s3://b/k", "overwrite": False, "plan": None}}, {}),
+    (keys.CreateSecret(*RUN_ARGUMENTS), "resize", {"restore_prefix": {**RUN, "action": "create-secret"}}, {}),
+    (keys.BeginRestore(*RUN_ARGUMENTS), "resize", {"restore_prefix": {**RUN, "action": "begin"}},
+     {"Plan": PLAN_JSON, "RecoveredAt": 1.5}),
+    (keys.CompareKeys(*RUN_ARGUMENTS, PLAN, overwrite=True, before_revision=5), "resize",
+     {"restore_prefix": {**RUN, "action": "compare", "plan": PLAN_JSON, "overwrite": True, "before": None,
+                         "before_revision": 5}}, {"Plan": PLAN_JSON, "Obstacle": ""}),
+    (keys.CompareRange(*RUN_ARGUMENTS, PLAN, keys.RevisionRange(5, 7)), "resize",
+     {"restore_prefix": {**RUN, "action": "compare-range", "plan": PLAN_JSON, "revisions": {"first": 5, "last": 7}}},
+     {"Plan": {**PLAN_JSON, "revisions": {"first": 5, "last": 7}}}),
+    (keys.WriteKeys(*RUN_ARGUMENTS, PLAN, overwrite=True), "resize",
+     {"restore_prefix": {**RUN, "action": "write", "plan": PLAN_JSON, "overwrite": True}},
+     {"Progress": to_dict(keys.PrefixRestoreProgress())}),
+    (keys.BeginHistory(*RUN_ARGUMENTS), "resize", {"restore_prefix": {**RUN, "action": "begin-history"}},
+     {"RecoveredAt": 1.5}),
+    (keys.ReadHistory(*RUN_ARGUMENTS, before_revision=5), "resize",
+     {"restore_prefix": {**RUN, "action": "read-history", "before_revision": 5}},
+     {"History": to_dict(SnapshotHistory(1, 9, 0, KeyChanges()))}),
     (IsolationRequest("s", ("etcd-1",)), "resize", {"isolate": {"stack": "s", "members": ["etcd-1"]}},
      {"etcd-1": "s3://b/k"}),
 ]  # fmt: skip
-"""Each request with the function, the event and a response of release 0.19. Never change the JSON."""
+"""Each request with the function, the event and a response, as releases exchange them. Never change the JSON."""
 
 
 def create_account(response: object, *, failed: bool = False) -> FakeAccount:
@@ -121,8 +143,8 @@ def test_request_and_response_have_the_recorded_json(
     sent, recorded = json.loads(invocation["Payload"]), event
     if operation.envelope:
         sent, recorded = sent[operation.envelope], recorded[operation.envelope]
-    keys = map_fields_to_json_keys(operation_type)
-    defaults = {keys[field.name]: field.default for field in fields(operation_type)}
+    json_keys = map_fields_to_json_keys(operation_type)
+    defaults = {json_keys[field.name]: field.default for field in fields(operation_type)}
     assert sent == {
         key: value
         for key, value in recorded.items()
