@@ -325,7 +325,7 @@ def test_missing_service_role_is_reported_before_refresh_is_due(fleet: OutdatedC
     fleet.stacks.stack = replace(fleet.stacks.stack, role="")
     (warning,) = format_problems(fleet.run_refresh_check(days=300).warnings)
     assert "run etcd-resize role --whole-account, then change RefreshDays with etcd-resize deploy" in warning
-    assert "That role reaches the whole account" in warning
+    assert "That role reaches other workloads' secrets" in warning
     assert fleet.run_refresh_check(hours=1).step_text == f"wait: {warning}"
     assert fleet.stacks.updates == []
 

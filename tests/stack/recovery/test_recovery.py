@@ -478,7 +478,7 @@ def test_refused_commands_change_nothing(playground: Playground, new_world: NewW
     for command in (f"restore {snapshot}", "delete"):
         printed = desk.run_commands([f"! etcd-resize {command}"], answers="no\n")
         assert "Type the name" in printed
-    assert "No client is stopped" in printed
+    assert "gets a last snapshot" in printed
     assert read_stored_state() == before
 
     if playground.kind != "process":
