@@ -68,6 +68,9 @@ EXAMPLES = {
         "Bring back keys that were deleted in the last 20 minutes": (
             "etcd-resize restore --prefix /config/orders/ --before 20m"
         ),
+        "Bring back only the keys that were deleted in a range of revisions, as history prints it": (
+            "etcd-resize restore s3://my-bucket/etcd/snapshots/monday.db --prefix /config/ --before r48214-48230"
+        ),
         "Replace all data with that of a snapshot": "etcd-resize restore s3://my-bucket/etcd/snapshots/monday.db",
         "Create the stack etcd-test from a snapshot, and leave the cluster alone": (
             "etcd-resize restore s3://my-bucket/etcd/snapshots/monday.db ClusterSize=1 --stack etcd-test"

@@ -35,7 +35,9 @@ from etcd_resize.recovery.snapshot_index import (
 _FILTER_SLOTS = 2**24
 """The size in bytes of the hash filter that selects the keys which are deleted somewhere in the history."""
 _NO_VALUE = 0
-"""The location of a key that did not exist before the range."""
+"""The location of a key that did not exist before the range. No record has the length 0."""
+_REWRITTEN = LENGTH_LIMIT
+"""The location of a key that was written again after the range had deleted it. Its length is 0, too."""
 
 
 def choose_restorable_write(previous_write: int | None, write: int, record: bytes) -> int:
@@ -70,7 +72,6 @@ class RangeIndex(SnapshotIndex):
 
         super().__init__(read, prefix, scanner.locations, scanner.patroni_prefixes)
         self._overwritten = scanner.overwritten
-        self._rewritten = scanner.rewritten
 
     def plan_key(
         self, key: bytes, rules: RestoreRules, live: LiveKey | None
@@ -78,11 +79,13 @@ class RangeIndex(SnapshotIndex):
         """Return the category of one key, and the write that restores it if there is one."""
         if self._locations[key] == _NO_VALUE:
             return "created", None
+        if self._locations[key] == _REWRITTEN:
+            return "rewritten", None
 
         value, lease = self.read_value_and_lease(key)
         if key in self._overwritten:
             return rules.plan_key(key, value, lease, live)
-        return rules.plan_deleted_key(key, value, lease, live, is_rewritten=key in self._rewritten)
+        return rules.plan_deleted_key(key, value, lease, live)
 
 
 class _RangeScanner:
@@ -93,8 +96,6 @@ class _RangeScanner:
         """The location of the value to restore, for each key that the range selects."""
         self.overwritten = set[bytes]()
         """With ``overwrite``, the keys whose last change within the range is a write."""
-        self.rewritten = set[bytes]()
-        """The keys that were written again after the range had deleted them."""
         self.patroni_prefixes = set[bytes]()
 
         self._read = read
@@ -114,8 +115,8 @@ class _RangeScanner:
 
         for revision, key, offset, record in snapshot_file.iter_changes(self._read):
             if revision > last:
-                if record and key in self.locations:
-                    self.rewritten.add(key)
+                if record and key in self.locations and key not in self.overwritten:
+                    self.locations[key] = _REWRITTEN
                 continue
 
             location = offset * LENGTH_LIMIT + len(record)
@@ -135,9 +136,8 @@ class _RangeScanner:
         """Select the last value of a key that is deleted now, or note that a selected key is written again."""
         if is_deletion and key in self._existing:
             self._select_value(key, self._existing[key])
-            self.rewritten.discard(key)
         elif key in self.locations:
-            self.rewritten.add(key)
+            self.locations[key] = _REWRITTEN
 
     def _select_changed_key(self, key: bytes, *, is_deletion: bool) -> None:
         """Select the value that a key had before the range. A deleted key that had none gets its last value."""

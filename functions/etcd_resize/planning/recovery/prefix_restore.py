@@ -167,14 +167,10 @@ class RestoreRules:
         return ("too-large", None) if write.size >= self.max_request_bytes else (category, write)
 
     def plan_deleted_key(
-        self, key: bytes, value: bytes, lease: int, live: LiveKey | None, *, is_rewritten: bool
+        self, key: bytes, value: bytes, lease: int, live: LiveKey | None
     ) -> tuple[KeyCategory, GuardedWrite | None]:
-        """Plan a key that a range has deleted, as ``plan_key`` does, but leave it alone if it was written again.
-
-        ``is_rewritten`` means that the snapshot has such a write. A live key shows one, too.
-        """
-        category = self._compare_key(key, value, lease, live)
-        if category == "different" or (category == "missing" and is_rewritten):
+        """Plan a key that a range has deleted as ``plan_key`` does, but never overwrite a value written since."""
+        if self._compare_key(key, value, lease, live) == "different":
             return "rewritten", None
         return self.plan_key(key, value, lease, live)
 

@@ -17,6 +17,7 @@ from etcd_resize.model.recovery.prefix_restore import (
     KeyTally,
     PrefixRestorePlan,
     PrefixRestoreProgress,
+    RevisionRange,
 )
 from etcd_resize_cli.__main__ import _parse_arguments, main
 from etcd_resize_cli.repair.restore import prefix_restore
@@ -82,6 +83,12 @@ def function(account: FakeAccount, monkeypatch: pytest.MonkeyPatch) -> ScriptedF
         (["--before", ""], "--before needs --prefix"),
         (["--prefix", "/a/", "--before", ""], "cannot read the time"),
         (["--prefix", "/a/", "--before", "2m", "--before", "3m"], "--before can be given only once"),
+        (["--prefix", "/a/", "--before", "r48214-30"], "the range r48214-30 ends before it begins"),
+        (["--prefix", "/a/", "--before", "r5-"], "cannot read the revision"),
+        (["--prefix", "/a/", "--before", "r5-6-7"], "cannot read the revision"),
+        (["--prefix", "/a/", "--before", "r5..7"], "cannot read the revision"),
+        (["--prefix", "/a/", "--before", "5-7"], "cannot read the time"),
+        (["--prefix", "/a/", "--before", "2010-2020"], "cannot read the time"),
         (["--prefix", "/a/", "--prefix", "/b/"], "--prefix can be given only once"),
         (["--prefix", "/etcd-resize/health"], "belong to the stack"),
         (["--prefix", "/a/", "--leases", "auto"], "leave out --leases"),
@@ -118,6 +125,33 @@ def test_no_key_is_written_if_the_comparison_has_ignored_the_revision(
 
     assert (terminal.exit_status, "have ignored --before" in terminal.stderr) == (1, True)
     assert function.requests[-1]["action"] == "compare"
+
+
+def test_range_is_refused_before_the_copy_if_the_function_does_not_know_ranges(
+    account: FakeAccount, function: ScriptedFunction
+) -> None:
+    function.responses = [BEGUN]
+
+    terminal = account.run("etcd-resize restore s3://bucket/monday.db --prefix /a/ --before r5-7 --yes")
+
+    assert (terminal.exit_status, "cannot restore a range" in terminal.stderr) == (1, True)
+    assert not account.list_requests("copy_object")
+
+
+@pytest.mark.parametrize("confirmed", [None, RevisionRange(5, 8)])
+@pytest.mark.parametrize("position", [0, 1])
+def test_no_key_is_written_unless_each_comparison_confirms_the_range(
+    account: FakeAccount, function: ScriptedFunction, confirmed: RevisionRange | None, position: int
+) -> None:
+    plans = [replace(PLAN, next_key=next_key, revisions=RevisionRange(5, 7)) for next_key in ("L2E=", None)]
+    plans[position] = replace(plans[position], revisions=confirmed)
+    comparisons = [{**COMPARED, "Plan": to_dict(plan)} for plan in plans]
+    function.responses = [{}, {**BEGUN, "KnowsRanges": True}, *comparisons]
+
+    terminal = account.run("etcd-resize restore s3://bucket/monday.db --prefix /a/ --before R5-r7 --yes")
+
+    assert (terminal.exit_status, "have ignored --before" in terminal.stderr) == (1, True)
+    assert function.requests[-1]["revisions"] == {"first": 5, "last": 7}
 
 
 @pytest.mark.parametrize(
@@ -168,6 +202,7 @@ def test_no_key_is_written_if_the_comparison_has_ignored_the_time(
         ("--prefix /a/ --before 2027-01-04 14:05", "as one argument"),
         ("--prefix /a/ --before 20 minutes ago", "as one argument"),
         ("--prefix /a/ --before r5", "a revision needs the name of its snapshot"),
+        ("--prefix /a/ --before r5-7", "a revision needs the name of its snapshot"),
         ("'' --prefix /a/ --before 20m", "is not a location in S3"),
     ],
 )
