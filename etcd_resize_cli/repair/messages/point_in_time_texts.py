@@ -83,11 +83,16 @@ def describe_state(recorded: RecordedTime) -> str:
 
 
 def describe_range(revisions: RevisionRange, *, overwrite: bool) -> str:
-    """Return the lines that say which keys a range selects, and what its snapshot cannot know."""
-    return (
-        f"The keys are those that were {'changed' if overwrite else 'deleted'} in {revisions}. A key that was"
-        " written and deleted again after this snapshot counts as missing."
-    )
+    """Return the sentences that say which keys a range selects, and which later changes it does not respect."""
+    if overwrite:
+        selection = (
+            f"The keys are those that were changed in {revisions}. A key that this range has overwritten is reset"
+            " even if it has changed again since."
+        )
+    else:
+        selection = f"The keys are those that were deleted in {revisions}."
+
+    return f"{selection} A key that was written and deleted again after this snapshot counts as missing."
 
 
 def describe_repetition(snapshot: str, selection: PrefixSelection) -> str:
