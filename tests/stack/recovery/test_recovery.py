@@ -8,7 +8,6 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -17,7 +16,6 @@ import pytest
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.etcd.client import create_client
 from etcd_resize_cli.cloud.cloudformation.stack_outputs import DerivedOutputs
-from etcd_resize_cli.cloud.cloudformation.stacks import fetch_processed_template
 from etcd_resize_cli.cloud.ec2 import instance_power
 from etcd_resize_cli.diagnosis.progress import select_pending_events
 from etcd_resize_cli.stack_parameters import StackParameters
@@ -189,14 +187,9 @@ def fail_update_and_rollback(world: World) -> None:
 def assert_outputs_are_derived(world: World) -> None:
     """Assert that the command can derive the real outputs of the stack, and those of a member's stack."""
     playground, account = world.playground, Mock(client=world.playground.client)
-    for name, count in ((world.id, 8), (playground.get_physical_ids(world.stack)["Member1"], 2)):
+    for name, count in ((world.id, 9), (playground.get_physical_ids(world.stack)["Member1"], 2)):
         stack_id, parameters = playground.get_stack_id(name), playground.get_stack_parameters(name)
-        derived = DerivedOutputs(
-            account,
-            stack_id,
-            StackParameters(parameters),
-            partial(fetch_processed_template, account, stack_id),
-        )
+        derived = DerivedOutputs(account, stack_id, StackParameters(parameters))
         assert len(derived) == count
         assert dict(derived).items() <= playground.get_outputs(name).items()
 
