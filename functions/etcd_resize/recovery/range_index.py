@@ -70,7 +70,7 @@ class RangeIndex(SnapshotIndex):
         scanner = _RangeScanner(read, revisions, overwrite=overwrite)
         scanner.scan(prefix)
 
-        super().__init__(read, prefix, scanner.locations, scanner.patroni_prefixes)
+        super().__init__(read, prefix, scanner.keep_selected_keys(), scanner.patroni_prefixes)
         self._overwritten = scanner.overwritten
 
     def plan_key(
@@ -92,8 +92,6 @@ class _RangeScanner:
     """One pass over the changes of a snapshot."""
 
     def __init__(self, read: ReadAt, revisions: RevisionRange, *, overwrite: bool) -> None:
-        self.locations = dict[bytes, int]()
-        """The location of the value to restore, for each key that the range selects."""
         self.overwritten = set[bytes]()
         """With ``overwrite``, the keys whose last change within the range is a write."""
         self.patroni_prefixes = set[bytes]()
@@ -101,8 +99,11 @@ class _RangeScanner:
         self._read = read
         self._revisions = revisions
         self._overwrite = overwrite
-        self._existing = dict[bytes, int]()
-        """The location of the restorable write of each key that exists at the current revision."""
+        self._locations = dict[bytes, int]()
+        """The location of each key's restorable write. It is negated once the range has selected that value, because
+        a second dictionary would need much memory."""
+        self._created = set[bytes]()
+        """The keys that the range has created after deleting them, or with ``overwrite``, at any time."""
         self._markers = dict[bytes, int]()
         """The location of the last write of each existing key that may mark a Patroni cluster."""
         self._index_bytes = 0
@@ -115,8 +116,8 @@ class _RangeScanner:
 
         for revision, key, offset, record in snapshot_file.iter_changes(self._read):
             if revision > last:
-                if record and key in self.locations and key not in self.overwritten:
-                    self.locations[key] = _REWRITTEN
+                if record and self._locations.get(key, 0) < 0 and key not in self.overwritten:
+                    self._locations[key] = -_REWRITTEN
                 continue
 
             location = offset * LENGTH_LIMIT + len(record)
@@ -126,47 +127,74 @@ class _RangeScanner:
             if not is_under_prefix or (may_be_deleted and not may_be_deleted(key)):
                 continue
 
-            if revision >= first and self._overwrite:
-                self._select_changed_key(key, is_deletion=not record)
-            elif revision >= first:
-                self._select_deleted_key(key, is_deletion=not record)
+            if revision < first:
+                self._track_value(key, location, record)
+            elif self._overwrite:
+                self._select_changed_key(key, location, record)
+            else:
+                self._select_deleted_key(key, location, record)
+
+    def keep_selected_keys(self) -> dict[bytes, int]:
+        """Forget the keys that the range has not selected, and return the locations of the others."""
+        unselected = list[bytes]()
+        for key, location in self._locations.items():
+            if location < 0:
+                self._locations[key] = -location
+            elif key in self._created:
+                self._locations[key] = _NO_VALUE if self._overwrite else _REWRITTEN
+            else:
+                unselected.append(key)
+
+        for key in unselected:
+            del self._locations[key]
+        return self._locations
+
+    def _select_deleted_key(self, key: bytes, location: int, record: bytes) -> None:
+        """Select the last value of a key that is deleted now. Drop that selection if the key is written again."""
+        previous_write = self._locations.get(key, 0)
+        if not record:
+            if previous_write > 0:
+                self._locations[key] = -previous_write
+        elif previous_write < 0:
+            self._add_key(self._created, key)
+            self._locations[key] = location
+        else:
             self._track_value(key, location, record)
 
-    def _select_deleted_key(self, key: bytes, *, is_deletion: bool) -> None:
-        """Select the last value of a key that is deleted now, or note that a selected key is written again."""
-        if is_deletion and key in self._existing:
-            self._select_value(key, self._existing[key])
-        elif key in self.locations:
-            self.locations[key] = _REWRITTEN
-
-    def _select_changed_key(self, key: bytes, *, is_deletion: bool) -> None:
+    def _select_changed_key(self, key: bytes, location: int, record: bytes) -> None:
         """Select the value that a key had before the range. A deleted key that had none gets its last value."""
-        is_first_change = key not in self.locations
-        if is_first_change or (is_deletion and self.locations[key] == _NO_VALUE):
-            self._select_value(key, self._existing.get(key, _NO_VALUE))
+        if record:
+            self._add_key(self.overwritten, key)
+        elif key in self.overwritten:
+            self.overwritten.remove(key)
+            self._index_bytes -= len(key) + INDEX_ENTRY_BYTES
 
-        if is_deletion:
-            self.overwritten.discard(key)
+        if key not in self._locations:
+            self._add_key(self._created, key)
+        if key in self._created:
+            self._select_deleted_key(key, location, record)
         else:
-            self.overwritten.add(key)
-
-    def _select_value(self, key: bytes, location: int) -> None:
-        if key not in self.locations:
-            self._index_bytes += len(key) + INDEX_ENTRY_BYTES
-        self.locations[key] = location
+            self._locations[key] = -abs(self._locations[key])
 
     def _track_value(self, key: bytes, location: int, record: bytes) -> None:
         """Remember the restorable write of a key, or forget the key if ``record`` is empty."""
-        previous_write = self._existing.get(key)
+        previous_write = self._locations.get(key)
         if record:
-            self._existing[key] = choose_restorable_write(previous_write, location, record)
+            self._locations[key] = choose_restorable_write(previous_write, location, record)
             if previous_write is None:
-                self._index_bytes += len(key) + INDEX_ENTRY_BYTES
+                self._count_entry(key)
         elif previous_write is not None:
-            del self._existing[key]
+            del self._locations[key]
             self._index_bytes -= len(key) + INDEX_ENTRY_BYTES
 
-        check_index_size(self._index_bytes, len(self._existing) + len(self.locations))
+    def _add_key(self, keys: set[bytes], key: bytes) -> None:
+        if key not in keys:
+            keys.add(key)
+            self._count_entry(key)
+
+    def _count_entry(self, key: bytes) -> None:
+        self._index_bytes += len(key) + INDEX_ENTRY_BYTES
+        check_index_size(self._index_bytes, len(self._locations))
 
     def _track_marker(self, key: bytes, location: int | None) -> None:
         """Remember the Patroni cluster of a marker key, if it has one. That outlasts the deletion of the key."""

@@ -94,6 +94,17 @@ def test_only_the_keys_that_the_range_has_deleted_get_their_last_values(cluster:
     assert "2 equal" in restore_range(cluster, (first, last))
 
 
+def test_key_that_the_range_has_created_again_is_left_alone(cluster: Cluster) -> None:
+    cluster.put(A, b"old")
+    first, _ = delete_keys(cluster, A)
+    last = cluster.put(A, b"new")
+    delete_keys(cluster, A)
+    cluster.take_snapshot()
+
+    assert "1 skipped: written again" in restore_range(cluster, (first, last))
+    assert cluster.read_keys() == {}
+
+
 def test_order_of_ranges_does_not_matter(cluster: Cluster) -> None:
     ranges = []
     for value, keys in ((b"1", [A, B]), (b"2", [B, C]), (b"3", [B])):
