@@ -92,7 +92,7 @@ def count_deleted_keys(run: RestoreRun, way: Way) -> int:
         plan = run.send("compare", plan=run.plan, before_revision=way.before_revision)["Plan"]
         return int(plan["tallies"]["missing"]["count"])
 
-    deletions = run.send("read-history")["History"]["changes"]["deletions"]
+    deletions = run.send("read-history", with_ranges=True)["History"]["changes"]["deletions"]
     return sum(group["count"] for deletion in deletions for group in deletion["groups"])
 
 

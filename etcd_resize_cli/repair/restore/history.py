@@ -33,7 +33,7 @@ class HistorySearch:
         """Read a new snapshot or else the newest one, and then the older ones back to the time ``since``."""
         new_snapshot = self._try_take_snapshot()
         stored = list_snapshots(self._account, self._stack)
-        lineage = trace_lineage([*stored, new_snapshot], self._recovered_at)
+        lineage = trace_lineage([*stored, new_snapshot], self._recovered_at, self._stack.created_at)
 
         newest = new_snapshot or next(iter(lineage.snapshots), "")
         if not newest:
@@ -65,6 +65,7 @@ class HistorySearch:
             is_current=bool(new_snapshot),
             has_older_snapshots=bool(unread),
             ends_at_recovery=lineage.ends_at_recovery,
+            has_ranges=all(history.has_ranges for history in histories.values()),
         )
 
     def _try_take_snapshot(self) -> str:
@@ -79,7 +80,9 @@ class HistorySearch:
 
     def _read_snapshot(self, snapshot: str, before_revision: int | None) -> SnapshotHistory:
         self._console.print(f"Reading {snapshot}")
-        request = ReadHistory(**self._session.arguments, source=snapshot, before_revision=before_revision)
+        request = ReadHistory(
+            **self._session.arguments, source=snapshot, before_revision=before_revision, with_ranges=True
+        )
         with self._console.status("reading the snapshot's history"):
             self._session.copy_into_folder(snapshot)
             return send_request(self._account, self._stack, request)["History"]

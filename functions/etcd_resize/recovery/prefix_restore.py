@@ -187,7 +187,12 @@ class PrefixRestore:
 
     def list_changes(self, request: ReadHistory) -> HistoryReply:
         """Return the deletions and overwrites in the snapshot."""
-        reader = partial(read_history, prefix=self._prefix, before_revision=request.before_revision)
+        reader = partial(
+            read_history,
+            prefix=self._prefix,
+            before_revision=request.before_revision,
+            with_ranges=request.with_ranges,
+        )
         with self._read_snapshot(reader, "read the history") as history:
             return {"History": history}
 

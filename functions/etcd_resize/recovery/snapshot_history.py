@@ -1,9 +1,15 @@
-"""Find the deletions and the overwrites in the history of a snapshot, for ``etcd-resize history``."""
+"""Find the deletions and the overwrites in the history of a snapshot, for ``etcd-resize history``.
+
+With ranges, an entry has exactly the keys that ``range_index`` selects for its commands.
+
+Without ranges, a command restores the whole state before its entry. An entry then has no key that was written after
+the entry began, so that running the commands from the newest to the oldest gives each key its last value.
+"""
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_resize.errors import Refused
@@ -11,11 +17,17 @@ from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.bolt import ReadAt
 from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.probes.key_values import encode_key
-from etcd_resize.model.recovery.key_history import Moment, Overwrite, SnapshotHistory
-from etcd_resize.model.recovery.prefix_restore import RecordedTime
+from etcd_resize.model.recovery.key_history import (
+    KeyChanges,
+    Overwrite,
+    SkipReason,
+    SnapshotHistory,
+    Summary,
+)
 from etcd_resize.planning.access.users import RESERVED_PREFIX
 from etcd_resize.planning.recovery import key_history, patroni
-from etcd_resize.planning.recovery.key_history import MAX_OVERWRITES, DeletedKeys, DeletionGrouper
+from etcd_resize.planning.recovery.deletion_entries import DeleteRequest, group_deletions
+from etcd_resize.planning.recovery.key_history import MAX_OVERWRITES, HistoryClock, Tally
 from etcd_resize.planning.recovery.prefix_restore import (
     find_patroni_prefixes,
     format_key,
@@ -23,17 +35,21 @@ from etcd_resize.planning.recovery.prefix_restore import (
     list_parent_prefixes,
 )
 from etcd_resize.recovery import snapshot_index
+from etcd_resize.recovery.deletion_log import DeletionLog
+from etcd_resize.recovery.range_index import build_deletion_filter, choose_restorable_write
 from etcd_resize.recovery.snapshot_index import INDEX_ENTRY_BYTES, LENGTH_LIMIT, parse_recorded_time
 
-_FILTER_SLOTS = 2**24
-"""The size in bytes of the hash filter that selects the keys which are deleted somewhere in the history."""
 _LOCATION_LIMIT = 2**72
 """The factor with which a revision and the location of its record are packed into one integer, which saves memory."""
+_MAX_SKIPPED_DIRECTORIES = 1000
+"""The number of directories beyond which skipped changes are counted under the user's prefix."""
 _HEALTH_KEY = HEALTH_KEY.encode()
 _RESERVED_PREFIX = RESERVED_PREFIX.encode()
 
 
-def read_history(read: ReadAt, prefix: bytes, before_revision: int | None) -> SnapshotHistory:
+def read_history(
+    read: ReadAt, prefix: bytes, before_revision: int | None, *, with_ranges: bool = True
+) -> SnapshotHistory:
     """Return the changes under a prefix that precede ``before_revision``, or all of them.
 
     Without a prefix, overwrites are not listed. Raise Refused if the keys would not fit into memory.
@@ -41,93 +57,124 @@ def read_history(read: ReadAt, prefix: bytes, before_revision: int | None) -> Sn
     compacted_revision, last_revision = snapshot_file.read_revision_range(read)
     listed_revisions = range(compacted_revision + 1, before_revision or last_revision + 1)
 
-    scanner = _HistoryScanner(read, prefix, listed_revisions)
+    scanner = _HistoryScanner(read, prefix, listed_revisions, with_ranges=with_ranges)
     scanner.scan()
+    clock = scanner.clock
 
-    changes = replace(
-        scanner.grouper.list_deletions(scanner.locate),
-        overwrites=tuple(scanner.list_overwrites()),
-        overwrite_count=scanner.overwrite_count,
-        skipped_count=scanner.skipped_count,
+    grouped = group_deletions(scanner.iter_requests, clock, prefix, with_ranges=with_ranges)
+    deletions = tuple(
+        replace(deletion, earlier_time=clock.choose_earlier_time(deletion.start, compacted_revision))
+        for deletion in grouped.deletions
     )
-    first_time = scanner.locate(compacted_revision + 1).next_time
-    return SnapshotHistory(
-        compacted_revision, last_revision, first_time, key_history.select_changes([changes], prefix)
-    )
+    parts = [replace(grouped, deletions=deletions), scanner.list_other_changes()]
+
+    first_time = clock.locate(compacted_revision + 1).next_time
+    changes = key_history.select_changes(parts, prefix)
+    return SnapshotHistory(compacted_revision, last_revision, first_time, changes, with_ranges)
+
+
+class _SkippedChanges:
+    """The changes that a restore would skip, by their reason and their directory."""
+
+    def __init__(self, prefix: bytes) -> None:
+        self._prefix = prefix
+        self._tallies = dict[tuple[SkipReason, bytes], Tally]()
+
+    def add(self, reason: SkipReason, revision: int, key: bytes) -> None:
+        """Count one change. Those with the same reason must come in the order of their revisions."""
+        place = reason, key_history.extract_directory(key[: key_history.MAX_PREFIX_BYTES])
+        if place not in self._tallies and len(self._tallies) >= _MAX_SKIPPED_DIRECTORIES:
+            place = reason, self._prefix
+
+        if place not in self._tallies:
+            self._tallies[place] = Tally()
+        self._tallies[place].add(revision, [key])
+
+    def summarize(self, clock: HistoryClock) -> tuple[Summary, ...]:
+        """Return a summary for each reason and directory."""
+        return tuple(
+            tally.summarize(directory, clock, reason) for (reason, directory), tally in self._tallies.items()
+        )
 
 
 class _HistoryScanner:
     """One pass over the changes of a snapshot, which remembers the last write of each key that matters."""
 
-    def __init__(self, read: ReadAt, prefix: bytes, listed_revisions: range) -> None:
-        self.grouper = DeletionGrouper(prefix)
-        self.overwrite_count = 0
-        self.skipped_count = 0
+    def __init__(self, read: ReadAt, prefix: bytes, listed_revisions: range, *, with_ranges: bool) -> None:
+        self.clock = HistoryClock()
 
         self._read = read
         self._prefix = prefix
         self._listed_revisions = listed_revisions
-        self._times = list[RecordedTime]()
+        self._with_ranges = with_ranges
         self._patroni_prefixes = set[bytes]()
-        self._last_writes = dict[bytes, int]()
         self._index_bytes = 0
-        self._deleted: DeletedKeys | None = None
-        """The deletions of the latest revision that has any."""
-        self._overwrites = dict[bytes, deque[int]]()
-        """The revisions of the latest overwrites of each key. The key that was overwritten last comes last."""
+
+        self._last_writes = dict[bytes, int]()
+        """The location of each existing key's last write. Its revision is that of the creation if there are ranges."""
+        self._restorable_writes = dict[bytes, int]()
+        """The write that a range would restore, for the keys where that is not the last write."""
+        self._deletions = DeletionLog()
+        self._skipped_deletions = _SkippedChanges(prefix)
+
+        self._overwrite_count = 0
+        self._overwrites = dict[bytes, deque[tuple[int, list[bytes]]]]()
+        """The latest overwrites of each key, each with all keys that its revision has changed. The key that was
+        overwritten last comes last."""
+        self._skipped_overwrites = _SkippedChanges(prefix)
+        self._changed_revision = 0
+        self._changed_keys = list[bytes]()
+        """The existing keys that ``_changed_revision`` has written or deleted."""
 
     def scan(self) -> None:
         """Process each change, oldest first."""
         prefix = self._prefix
         outer_markers = set(list_boundary_patroni_markers([prefix]))
-        deleted_filter = b"" if prefix else self._build_filter_of_deleted_keys()
+        may_be_deleted = None if prefix else build_deletion_filter(self._read)
 
         for revision, key, offset, record in snapshot_file.iter_changes(self._read):
-            if prefix:
-                is_relevant = key.startswith(prefix) or key in outer_markers
+            if may_be_deleted:
+                is_relevant = may_be_deleted(key) or patroni.is_patroni_marker_key(key)
             else:
-                is_relevant = bool(
-                    deleted_filter[hash(key) % _FILTER_SLOTS]
-                ) or patroni.is_patroni_marker_key(key)
+                is_relevant = key.startswith(prefix) or key in outer_markers
 
             if key == _HEALTH_KEY and record:
-                self._record_time(revision, record)
+                time = parse_recorded_time(snapshot_file.parse_value_and_lease(record)[0])
+                self.clock.record(time, revision)
             elif is_relevant and record:
                 self._record_write(revision, key, offset, record)
             elif is_relevant:
                 self._record_deletion(revision, key)
 
-        self._finish_revision()
-
-    def _build_filter_of_deleted_keys(self) -> bytearray:
-        """Mark the hash of each deleted key, so that the other keys of a large database need no memory."""
-        slots = bytearray(_FILTER_SLOTS)
-        for key in snapshot_file.search_deleted_keys(self._read):
-            slots[hash(key) % _FILTER_SLOTS] = 1
-        return slots
-
-    def _record_time(self, revision: int, record: bytes) -> None:
-        time = parse_recorded_time(snapshot_file.parse_value_and_lease(record)[0])
-        if time and (not self._times or time > self._times[-1].time):
-            self._times.append(RecordedTime(time, revision))
-
     def _record_write(self, revision: int, key: bytes, offset: int, record: bytes) -> None:
         previous_write = self._last_writes.get(key)
-        self._last_writes[key] = revision * _LOCATION_LIMIT + offset * LENGTH_LIMIT + len(record)
-
-        if previous_write is None:
-            self._index_bytes += len(key) + INDEX_ENTRY_BYTES
-            if self._index_bytes > snapshot_index.MAX_INDEX_BYTES:
-                raise Refused(
-                    f"the search would have to remember more than {len(self._last_writes):,} keys, which exceeds"
-                    " the function's memory",
-                    "search one part of the keys after another, each with a longer --prefix",
-                )
+        written_at = previous_write // _LOCATION_LIMIT if previous_write and self._with_ranges else revision
+        write = written_at * _LOCATION_LIMIT + offset * LENGTH_LIMIT + len(record)
+        self._last_writes[key] = write
 
         if patroni.is_patroni_marker_key(key):
             self._recognize_patroni(key)
-        if previous_write and self._prefix and self._is_listed(revision, key):
+        if previous_write is None:
+            self._reserve_memory(key)
+            return
+
+        if self._prefix and self._is_listed(revision, key):
             self._record_overwrite(revision, key, previous_write, record)
+        if self._with_ranges:
+            restorable = self._restorable_writes.pop(key, previous_write)
+            if choose_restorable_write(restorable, write, record) != write:
+                self._restorable_writes[key] = restorable
+
+    def _reserve_memory(self, key: bytes) -> None:
+        """Account for another key in memory, and raise Refused if it does not fit."""
+        self._index_bytes += len(key) + INDEX_ENTRY_BYTES
+        if self._index_bytes + self._deletions.size > snapshot_index.MAX_INDEX_BYTES:
+            key_count = len(self._last_writes) + len(self._deletions.repeated_deletions)
+            raise Refused(
+                f"the search would have to remember more than {key_count:,} keys, which exceeds the function's"
+                " memory",
+                "search one part of the keys after another, each with a longer --prefix",
+            )
 
     def _recognize_patroni(self, marker: bytes) -> None:
         """Remember the Patroni cluster of a marker key, if it has one. That outlasts the deletion of the key."""
@@ -139,71 +186,119 @@ class _HistoryScanner:
             )
 
     def _record_overwrite(self, revision: int, key: bytes, previous_write: int, record: bytes) -> None:
+        self._note_changed_key(revision, key)
+
         value, lease = snapshot_file.parse_value_and_lease(record)
         previous_value, previous_lease = self._read_value_and_lease(previous_write)
-        if value == previous_value or lease or previous_lease or self._is_never_restored(key):
+        if (value, bool(lease)) == (previous_value, bool(previous_lease)):
             return
 
-        self.overwrite_count += 1
-        revisions = self._overwrites.pop(key, None) or deque(maxlen=MAX_OVERWRITES)
-        revisions.append(revision)
-        self._overwrites[key] = revisions
+        if key in self._restorable_writes and not lease:
+            _, previous_lease = self._read_value_and_lease(self._restorable_writes[key])
+        if reason := self._find_skip_reason(key, lease or previous_lease):
+            self._skipped_overwrites.add(reason, revision, key)
+            return
+
+        self._overwrite_count += 1
+        overwrites = self._overwrites.pop(key, None) or deque(maxlen=MAX_OVERWRITES)
+        overwrites.append((revision, self._changed_keys))
+        self._overwrites[key] = overwrites
         if len(self._overwrites) > MAX_OVERWRITES:
             del self._overwrites[next(iter(self._overwrites))]
+
+    def _note_changed_key(self, revision: int, key: bytes) -> None:
+        if revision != self._changed_revision:
+            self._changed_revision = revision
+            self._changed_keys = []
+        self._changed_keys.append(key)
 
     def _record_deletion(self, revision: int, key: bytes) -> None:
         last_write = self._last_writes.pop(key, None)
         if last_write is None:
             return
+
+        restorable_write = self._restorable_writes.pop(key, last_write)
         self._index_bytes -= len(key) + INDEX_ENTRY_BYTES
+        if self._deletions.mark_deleted(revision, key):
+            self._reserve_memory(key)
 
         if not self._is_listed(revision, key):
             return
-        if self._is_never_restored(key) or self._read_value_and_lease(last_write)[1]:
-            self.skipped_count += 1
-            return
+        if self._prefix:
+            self._note_changed_key(revision, key)
 
-        if self._deleted is None or self._deleted.revision != revision:
-            self._finish_revision()
-            self._deleted = DeletedKeys(revision, self._times[-1].time if self._times else 0)
-        self._deleted.add_keys(key, 1)
-        self._deleted.last_write = max(self._deleted.last_write, last_write // _LOCATION_LIMIT)
-
-    def _finish_revision(self) -> None:
-        if self._deleted:
-            self.grouper.add_revision(self._deleted, self._times[0].time if self._times else 0)
+        if reason := self._find_skip_reason(key, self._read_value_and_lease(restorable_write)[1]):
+            self._skipped_deletions.add(reason, revision, key)
+        else:
+            self._deletions.append(revision, key, last_write // _LOCATION_LIMIT)
 
     def _is_listed(self, revision: int, key: bytes) -> bool:
         return revision in self._listed_revisions and key.startswith(self._prefix)
 
-    def _is_never_restored(self, key: bytes) -> bool:
+    def _find_skip_reason(self, key: bytes, lease: int) -> SkipReason | None:
         if key.startswith(_RESERVED_PREFIX):
-            return True
-        return bool(self._patroni_prefixes) and not self._patroni_prefixes.isdisjoint(
-            list_parent_prefixes(key)
-        )
+            return "reserved"
+        if self._patroni_prefixes and not self._patroni_prefixes.isdisjoint(list_parent_prefixes(key)):
+            return "patroni"
+        return "leased" if lease else None
 
     def _read_value_and_lease(self, write: int) -> tuple[bytes, int]:
         offset, length = divmod(write % _LOCATION_LIMIT, LENGTH_LIMIT)
         return snapshot_file.parse_value_and_lease(self._read(offset, length))
 
-    def locate(self, revision: int) -> Moment:
-        """Return a revision with the recorded times around it."""
-        position = bisect_left(self._times, revision, key=lambda recorded: recorded.revision)
-        previous_time = self._times[position - 1].time if position else 0
-        next_time = self._times[position].time if position < len(self._times) else 0
-        return Moment(revision, previous_time, next_time)
+    # --- The results of the scan ---
 
-    def list_overwrites(self) -> list[Overwrite]:
-        """Return the latest overwrites, each with another key that its restore would include."""
+    def _is_rewritten(self, revision: int, key: bytes) -> bool:
+        """Return whether a range would leave a deleted key alone, because it was written again."""
+        is_changed = key in self._last_writes or self._deletions.repeated_deletions.get(key, 0) > revision
+        return is_changed and self._with_ranges
+
+    def iter_requests(self) -> Iterator[DeleteRequest]:
+        """Yield the deletions that a restore would undo, by their revision."""
+        keys = list[bytes]()
+        current_revision = last_written_at = 0
+
+        for revision, key, written_at in self._deletions:
+            if self._is_rewritten(revision, key):
+                continue
+            if revision != current_revision:
+                if keys:
+                    yield DeleteRequest(current_revision, keys, last_written_at)
+                current_revision, keys, last_written_at = revision, [key], written_at
+            else:
+                keys.append(key)
+                last_written_at = max(last_written_at, written_at)
+
+        if keys:
+            yield DeleteRequest(current_revision, keys, last_written_at)
+
+    def list_other_changes(self) -> KeyChanges:
+        """Return the overwrites, and the changes that a restore would skip."""
+        rewritten = _SkippedChanges(self._prefix)
+        for revision, key, _ in self._deletions:
+            if self._is_rewritten(revision, key):
+                rewritten.add("rewritten", revision, key)
+        skipped = self._skipped_deletions.summarize(self.clock) + rewritten.summarize(self.clock)
+
+        return KeyChanges(
+            overwrites=tuple(self._iter_overwrites()),
+            overwrite_count=self._overwrite_count,
+            skipped_count=sum(summary.count for summary in skipped),
+            skipped_deletions=skipped,
+            skipped_overwrites=self._skipped_overwrites.summarize(self.clock),
+        )
+
+    def _iter_overwrites(self) -> Iterator[Overwrite]:
+        """Yield the latest overwrites, each with another key that its restore would include."""
         prefixes = {key: key_history.convert_to_argument(key) for key in self._overwrites}
         any_prefix = tuple(prefixes.values())
-        candidates = [key for key in self._last_writes if key.startswith(any_prefix)]
+        existing_keys = [] if self._with_ranges else [*self._last_writes]
+        existing_keys = [key for key in existing_keys if key.startswith(any_prefix)]
 
-        overwrites = []
-        for key, revisions in self._overwrites.items():
-            others = (other for other in candidates if other != key and other.startswith(prefixes[key]))
-            other_name = format_key(next(others, b""))
+        for key, overwrites in self._overwrites.items():
             encoded = encode_key(key[: key_history.MAX_PREFIX_BYTES])
-            overwrites += [Overwrite(self.locate(revision), encoded, other_name) for revision in revisions]
-        return overwrites
+            for revision, changed_keys in overwrites:
+                candidates = changed_keys if self._with_ranges else existing_keys
+                others = (other for other in candidates if other != key and other.startswith(prefixes[key]))
+                other_name = format_key(next(others, b""))
+                yield Overwrite(self.clock.locate(revision), encoded, other_name, self._with_ranges)

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.recovery import snapshot_index
+from tests.support.account.services import Document
 from tests.support.account.terminal import Terminal
 from tests.support.processes.key_history import Cluster, list_commands
 from tests.support.processes.prefix_restore import PREFIX
@@ -42,8 +43,9 @@ def run_history(cluster: Cluster, options: str = "") -> str:
 
 
 def list_entries(report: str) -> list[tuple[int, str]]:
-    entries = re.findall(r"([\d,]+) keys? w\w+ deleted under (.*)\. To restore", report)
-    return [(int(count.replace(",", "")), prefix) for count, prefix in entries]
+    """Return the number of keys of each entry, with the name of its only key, or else its directory."""
+    entries = re.findall(r"([\d,]+) keys? w\w+ deleted under (.*?) \((.*)\)\. To restore", report)
+    return [(int(count.replace(",", "")), name if count == "1" else place) for count, place, name in entries]
 
 
 def run_in_shell(cluster: Cluster, command: str) -> None:
@@ -57,7 +59,7 @@ def run_in_shell(cluster: Cluster, command: str) -> None:
 
 
 def undo_deletions(cluster: Cluster, report: str) -> None:
-    for command in list_commands(report.partition("Run the commands")[0]):
+    for command in list_commands(report.partition("Run only the commands")[0]):
         run_in_shell(cluster, command)
 
 
@@ -85,12 +87,13 @@ def test_printed_command_has_the_users_options_and_restores_the_last_writes(clus
     report = run_history(cluster, "--stack etcd --region eu-west-1 --profile staging")
 
     assert re.match(
-        r"At about \d\d:\d4 \S+, 2 keys were deleted under /config/orders/\. To restore them", report
+        r"At about \d\d:\d4 \S+, 2 keys were deleted under /config/orders/ \(/config/orders/a, ",
+        report,
     )
     (command,) = list_commands(report)
     assert command == (
         f"etcd-resize --stack etcd --region eu-west-1 --profile staging restore {cluster.snapshots[0]}"
-        " --prefix /config/orders/ --before r9"
+        " --prefix /config/orders/ --before r9-9"
     )
     assert "confidential" not in report
     assert "from the start of the cluster to" in report
@@ -116,12 +119,12 @@ def test_loop_is_one_entry_although_another_application_deletes_keys(
 
     report = run_history(cluster)
 
-    assert list_entries(report) == [(1, "/jobs/next")] * 6 + [(60, "/config/orders/")]
+    assert list_entries(report) == [(1, "/jobs/next"), (60, "/config/orders/")]
     undo_deletions(cluster, report)
     assert cluster.read_keys() == expected
 
 
-def test_key_that_was_written_since_the_entry_began_starts_a_new_one(cluster: Cluster) -> None:
+def test_key_that_was_written_since_the_entry_began_gets_its_last_value(cluster: Cluster) -> None:
     cluster.member.put({KEY: b"old", OTHER_KEY: b"old"})
     cluster.client.delete(KEY)
     cluster.put(OTHER_KEY, b"new")
@@ -129,7 +132,7 @@ def test_key_that_was_written_since_the_entry_began_starts_a_new_one(cluster: Cl
 
     report = run_history(cluster)
 
-    assert list_entries(report) == [(1, "/config/orders/b"), (1, "/config/orders/a")]
+    assert list_entries(report) == [(2, "/config/orders/")]
     undo_deletions(cluster, report)
     assert cluster.read_keys() == {KEY: b"old", OTHER_KEY: b"new"}
 
@@ -172,7 +175,8 @@ def test_deletion_of_everything_is_one_entry_that_restores_any_name(
 
     assert list_entries(report) == [(len(expected) + 1, "8 prefixes")]
     assert report.replace("\n", "").isprintable()
-    assert "a restore skips them (4 keys deleted)" in report
+    assert re.search(r"3 keys were deleted under /service/pg/ .* skips Patroni's keys", report)
+    assert re.search(r"1 key was deleted .*\(lock\)\. A restore skips keys with a lease", report)
     assert "begins with a zero byte" in report
     undo_deletions(cluster, report)
     assert read_client_keys(cluster) == expected
@@ -198,11 +202,60 @@ def test_keys_that_a_restore_skips_are_no_entries(cluster: Cluster) -> None:
 
     for options in ("", "--prefix /service/", "--prefix /service/pg/s"):
         report = run_history(cluster, options)
-        assert report.startswith("No deletion was found")
+        assert re.search(
+            r"At .* deleted under /service/pg/ \(/service/pg/sync\)\. A restore skips Patroni", report
+        )
+        assert ("overwritten under /service/pg/" in report) == bool(options)
+        assert ("(/service/lock). A restore skips keys with a lease" in report) == ("pg" not in options)
+        assert not re.search("No (deletion|overwrite)", report)
         assert list_commands(report) == []
 
+    report = run_history(cluster, "--prefix /unused/")
+    assert re.findall("No (deletion|overwrite) was found", report) == ["deletion", "overwrite"]
 
-def test_busy_cluster_shows_the_largest_entries_and_commands_for_the_others(cluster: Cluster) -> None:
+
+def test_permanent_key_that_got_a_lease_is_restored(cluster: Cluster) -> None:
+    cluster.put(KEY, b"permanent")
+    lease = cluster.client.lease(3600)
+    cluster.client.put(KEY, b"leased", lease=lease)
+    lease.revoke()
+
+    undo_deletions(cluster, run_history(cluster))
+
+    assert cluster.read_keys() == {KEY: b"permanent"}
+
+
+def test_key_that_was_written_again_is_named_without_a_command(cluster: Cluster) -> None:
+    cluster.put(KEY, b"old")
+    cluster.client.delete(KEY)
+    cluster.put(KEY, b"new")
+
+    report = run_history(cluster)
+
+    assert "(/config/orders/a). A restore skips keys that were written again later" in report
+    assert list_commands(report) == []
+
+
+def test_mistake_beside_a_steady_consumer_is_undone_alone(cluster: Cluster) -> None:
+    sessions = [b"/app/sessions/%d" % number for number in range(50)]
+    cluster.member.put(dict.fromkeys([b"/app/config/db", *sessions], b"value"))
+    cluster.pass_minutes(1)
+    for minute, session in enumerate(sessions):
+        cluster.client.delete(session)
+        if minute == 45:
+            cluster.client.delete(b"/app/config/db")
+        cluster.pass_minutes(1)
+
+    report = run_history(cluster)
+    restore, details = list_commands(report)
+
+    assert re.search(r"From about .* to .*, 50 keys were deleted under /app/sessions/ \(such as", report)
+    assert len(list_entries(cluster.account.run(details).stdout)) == 50
+    run_in_shell(cluster, restore)
+    assert read_client_keys(cluster) == {b"/app/config/db": b"value"}
+
+
+def test_queue_takes_one_place_with_a_command_for_its_details(cluster: Cluster) -> None:
     cluster.member.put({KEY: b"", OTHER_KEY: b""})
     cluster.client.delete_prefix(PREFIX)
     for number in range(30):
@@ -211,8 +264,8 @@ def test_busy_cluster_shows_the_largest_entries_and_commands_for_the_others(clus
 
     report = run_history(cluster)
 
-    assert list_entries(report)[-2:] == [(1, "/jobs/21"), (2, "/config/orders/")]
-    assert "21 smaller entries are left out" in report
+    assert list_entries(report) == [(2, "/config/orders/")]
+    assert "30 keys were deleted under /jobs/" in report
     assert len(list_entries(cluster.account.run(list_commands(report)[-1]).stdout)) == 30
 
 
@@ -225,7 +278,7 @@ def test_memory_is_needed_only_for_deleted_keys(cluster: Cluster, monkeypatch: p
     cluster.client.delete_prefix(b"/large/")
     terminal = cluster.account.run("etcd-resize history")
     assert (terminal.exit_status, "with a longer --prefix" in terminal.stderr) == (1, True)
-    assert list_entries(run_history(cluster, "--prefix /large/4")) == [(111, "/large/4")]
+    assert list_entries(run_history(cluster, "--prefix /large/4")) == [(111, "/large/")]
 
 
 # --- Overwrites ---
@@ -239,18 +292,60 @@ def test_wrong_put_is_found_after_a_compaction_and_beside_a_busy_key(cluster: Cl
     for number in range(1, 30):
         cluster.put(b"/c/counter", b"%d" % number)
 
-    assert "overwrit" not in run_history(cluster)
+    assert "To see overwritten keys, too, add --prefix" in run_history(cluster)
     report = run_history(cluster, "--prefix /c/")
 
     assert re.findall(r"(\S+) was overwritten", report) == ["/c/counter"] * 3 + ["/c/limit"]
-    assert re.findall(r"(\S+) was overwritten\. Warning.* such as (\S+)\. ", report) == [
-        ("/c/limit", "/c/limit2")
-    ]
+    assert "Warning" not in report
     assert "26 older overwrites are left out" in report
     assert len(list_commands(run_history(cluster, "--prefix /c/counter"))) == 20
 
     run_in_shell(cluster, list_commands(report)[-1])
     assert (cluster.client.get(b"/c/limit")[0], cluster.client.get(b"/c/counter")[0]) == (b"right", b"29")
+
+
+def test_overwrite_resets_only_its_key_or_names_the_other(cluster: Cluster) -> None:
+    cluster.member.put(dict.fromkeys([b"/u/ann", b"/u/anna", b"/u/anne", b"/u/jo", b"/u/joe"], b"old"))
+    cluster.member.put({b"/u/jo": b"wrong", b"/u/joe": b"wrong"})
+    cluster.put(b"/u/ann", b"wrong")
+    cluster.put(b"/u/anne", b"right")
+    cluster.client.delete(b"/u/anna")
+    expected = read_client_keys(cluster) | {b"/u/ann": b"old"}
+
+    report = run_history(cluster, "--prefix /u/")
+
+    assert re.findall(r"(\S+) was overwritten\. Warning.* such as (\S+)\. ", report) == [("/u/jo", "/u/joe")]
+    (command,) = (command for command in list_commands(report) if "--prefix /u/ann " in command)
+    run_in_shell(cluster, command)
+    assert read_client_keys(cluster) == expected
+
+
+# --- Other releases ---
+
+
+def test_entries_without_ranges_restore_the_last_values_newest_first(cluster: Cluster) -> None:
+    """An earlier command sends no ``with_ranges``, and an earlier function ignores it."""
+    invoke_provider = cluster.account.lambda_.functions["etcd-etcd-resize"]
+
+    def invoke_without_ranges(event: Document) -> object:
+        event["restore_prefix"].pop("with_ranges", None)
+        return invoke_provider(event)
+
+    cluster.account.lambda_.functions["etcd-etcd-resize"] = invoke_without_ranges
+    cluster.member.put({KEY: b"old", OTHER_KEY: b"old", PREFIX + b"leased": b"old"})
+    cluster.client.delete(KEY)
+    cluster.put(OTHER_KEY, b"new")
+    cluster.client.delete(OTHER_KEY)
+    lease = cluster.client.lease(3600)
+    cluster.client.put(PREFIX + b"leased", b"new", lease=lease)
+    lease.revoke()
+
+    report = run_history(cluster)
+
+    assert "Run the commands in this order, newest first" in report
+    assert re.findall(r"--before (.*)", report) == ["r5", "r3"]
+    undo_deletions(cluster, report)
+    assert cluster.read_keys() == {KEY: b"old", OTHER_KEY: b"new"}
 
 
 # --- Snapshots and periods ---
@@ -304,6 +399,7 @@ def test_hours_skips_overlapping_snapshots_and_names_each_gap(cluster: Cluster) 
     ]
     assert re.findall(r"gap from .*revision (\d+).* to .*revision (\d+)", terminal.stdout) == [("6", "12")]
 
+    assert "run those with the newer one first" in terminal.stdout
     undo_deletions(cluster, terminal.stdout)
     assert read_client_keys(cluster).keys() == {b"/first", b"/second", b"/third", b"/other"}
 
@@ -355,74 +451,99 @@ def test_revision_that_the_snapshot_lacks_is_refused(cluster: Cluster) -> None:
 # --- Random histories ---
 
 
-@dataclass(frozen=True)
-class DeletedKey:
-    """One deletion of a key without a lease."""
-
-    revision: int
-    key: bytes
-    value: bytes
-    written_at: int
-
-
 @dataclass
 class Recording:
-    """What etcd has answered during a random history."""
+    """The test's own record of a random history."""
 
-    deletions: list[DeletedKey] = field(default_factory=list)
+    values: dict[bytes, bytes | None] = field(default_factory=dict)
+    """The last value without a lease of each existing key, or None if it had none since its creation."""
+    deleted: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
+    """The revision and the restorable value of each key whose last change is a deletion."""
+    snapshots: dict[str, dict[bytes, tuple[int, bytes]]] = field(default_factory=dict)
+    """``deleted`` at the time of each snapshot."""
     readable_revisions: set[int] = field(default_factory=set)
     """The revisions that at least one snapshot has in its history."""
     leased_keys: set[bytes] = field(default_factory=set)
-    """The keys whose last write had a lease. An entry can bring back any of their earlier values."""
+    """The keys whose last write had a lease."""
+
+    def put(self, cluster: Cluster, key: bytes, value: bytes, lease: object = None) -> None:
+        cluster.client.put(key, value, lease=lease)
+        self.values[key] = self.values.get(key) if lease else value
+        self.deleted.pop(key, None)
+        (self.leased_keys.add if lease else self.leased_keys.discard)(key)
+
+    def delete(self, cluster: Cluster, prefix: bytes) -> None:
+        revision = cluster.client.delete_prefix(prefix).header.revision
+        for key in [key for key in self.values if key.startswith(prefix)]:
+            if (value := self.values.pop(key)) is not None:
+                self.deleted[key] = revision, value
 
 
 def record_random_history(cluster: Cluster, generator: random.Random) -> Recording:
-    """Write and delete keys, and compact and save the history in between. The last action is a snapshot."""
+    """Write and delete keys beside a consumer, and compact and save the history. The last action is a snapshot."""
     recording = Recording()
-    keys = [b"/r/%b/%d" % (directory, number) for directory in (b"a", b"b", b"c") for number in range(4)]
+    directories = (b"/r/", b"/r/a/", b"/r/a/x/", b"/r/b/")
+    keys = [directory + b"%d" % number for directory in directories for number in range(6)]
     lease = cluster.client.lease(3600)
     compacted = 1
 
-    weights = {"put": 30, "leased": 3, "delete": 25, "range": 4, "time": 6, "compact": 3, "snapshot": 3}
-    for action in [*generator.choices([*weights], [*weights.values()], k=110), "snapshot"]:
+    weights = {
+        "put": 30,
+        "leased": 4,
+        "delete": 25,
+        "range": 3,
+        "job": 12,
+        "time": 6,
+        "compact": 1,
+        "snapshot": 3,
+    }
+    for action in [*generator.choices([*weights], [*weights.values()], k=150), "snapshot"]:
         key = generator.choice(keys)
-        previous = cluster.client.get_prefix_response(b"/r/")
-        revision = previous.header.revision
+        revision = cluster.client.get_response("/").header.revision
         cluster.clock.now += 1
 
         if action in {"put", "leased"}:
             value = generator.randbytes(generator.choice([0, 20, 5000]))
-            cluster.client.put(key, value, lease=lease if action == "leased" else None)
-            (recording.leased_keys.add if action == "leased" else recording.leased_keys.discard)(key)
+            recording.put(cluster, key, value, lease if action == "leased" else None)
         elif action in {"delete", "range"}:
-            prefix = key if action == "delete" else key[: generator.choice([3, 5])]
-            cluster.client.delete_prefix(prefix)
-            recording.deletions += [
-                DeletedKey(revision + 1, pair.key, pair.value, pair.mod_revision)
-                for pair in previous.kvs
-                if pair.key.startswith(prefix) and not pair.lease
-            ]
+            recording.delete(cluster, key if action == "delete" else generator.choice(directories))
+        elif action == "job":
+            recording.put(cluster, b"/r/jobs/%04d" % revision, b"job")
+            recording.delete(cluster, b"/r/jobs/%04d" % revision)
         elif action == "time":
             cluster.pass_minutes(generator.choice([1, 3]))
         elif action == "snapshot":
-            cluster.take_snapshot()
+            recording.snapshots[cluster.take_snapshot()] = dict(recording.deleted)
             recording.readable_revisions.update(range(compacted + 1, revision + 1))
         elif compacted < revision:
-            compacted = generator.randint(compacted + 1, revision)
+            # A compaction would remove the permanent value under a leased one, which the record does not model.
+            for leased_key in sorted(recording.leased_keys):
+                recording.put(cluster, leased_key, b"permanent")
+            compacted = cluster.client.get_response("/").header.revision
             cluster.client.compact(compacted, physical=True)
 
-    lease.revoke()
     return recording
+
+
+def list_detailed_entries(cluster: Cluster, report: str) -> dict[tuple[str, ...], int]:
+    """Return the number of keys by the commands of each entry, including those behind a routine directory."""
+    entries = {}
+    for count, lines in re.findall(r"(\d+) keys? w\w+ deleted .* To restore .*\n((?:[- ] .*\n)+)", report):
+        entries[tuple(list_commands(lines))] = int(count)
+
+    for command in list_commands(report):
+        if " history " in command:
+            entries |= list_detailed_entries(cluster, cluster.account.run(command).stdout)
+    return entries
 
 
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20))]
 )
-def test_entries_and_restored_keys_match_a_random_history(cluster: Cluster, seed: int) -> None:
-    recording = record_random_history(cluster, random.Random(seed))  # noqa: S311 - It is seeded on purpose.
-    visible = [
-        deletion for deletion in recording.deletions if deletion.revision in recording.readable_revisions
-    ]
+def test_any_entry_of_a_random_history_restores_exactly_its_keys(cluster: Cluster, seed: int) -> None:
+    generator = random.Random(seed)  # noqa: S311 - It is seeded on purpose.
+    recording = record_random_history(cluster, generator)
+    break_snapshots(cluster)
 
     report = run_history(cluster, "--prefix /r/ --hours 24")
 
@@ -432,27 +553,30 @@ def test_entries_and_restored_keys_match_a_random_history(cluster: Cluster, seed
     unknown = {revision for last, first in gaps for revision in range(int(last) + 1, int(first))}
     assert unknown == set(range(2, max(recording.readable_revisions))) - recording.readable_revisions
 
-    # Each deletion is counted once, and an entry that begins after the key's last write covers it.
-    entries = list_entries(report)
-    starts = [int(start) for start in re.findall(r"--before r(\d+)$", report, re.MULTILINE)]
-    assert starts == sorted(set(starts), reverse=True)
-    assert set(starts) <= {deletion.revision for deletion in visible}
-    assert sum(count for count, _ in entries) == len(visible) > 0
-    for deletion in visible:
-        assert any(
-            deletion.written_at < start <= deletion.revision and deletion.key.startswith(prefix.encode())
-            for (_, prefix), start in zip(entries, starts, strict=True)
-        )
-
-    # Existing keys stay as they are. Each other key gets its last value, unless that lies in a gap or had a lease.
-    present = read_client_keys(cluster)
-    undo_deletions(cluster, report)
-    restored = read_client_keys(cluster)
-    last_deletions = {deletion.key: deletion for deletion in recording.deletions}
-    expected = {
-        key: deletion.value
-        for key, deletion in last_deletions.items()
-        if deletion in visible and key not in recording.leased_keys
+    # Each entry counts the keys that its commands select, and each restorable key is in an entry.
+    entries = list_detailed_entries(cluster, report)
+    selections = {commands: select_recorded_keys(recording, commands) for commands in entries}
+    assert {commands: len(keys) for commands, keys in selections.items()} == entries
+    listed_keys = {key for keys in selections.values() for key in keys}
+    assert listed_keys >= {
+        key for key, (revision, _) in recording.deleted.items() if revision in recording.readable_revisions
     }
-    assert restored.items() >= (expected | present).items()
-    assert restored.keys() <= present.keys() | last_deletions.keys() | recording.leased_keys
+
+    # In any order, an entry's commands write its missing keys, and change nothing else.
+    for commands in generator.sample(sorted(entries), min(8, len(entries))):
+        expected = selections[commands] | read_client_keys(cluster)
+        for command in commands:
+            run_in_shell(cluster, command)
+        assert read_client_keys(cluster) == expected
+
+
+def select_recorded_keys(recording: Recording, commands: tuple[str, ...]) -> dict[bytes, bytes]:
+    """Return the keys and values that some commands must restore, according to the test's record."""
+    selected = {}
+    for snapshot, prefix, first, last in re.findall(
+        r"restore (\S+) --prefix (\S+) --before r(\d+)-(\d+)", "\n".join(commands)
+    ):
+        for key, (revision, value) in recording.snapshots[snapshot].items():
+            if key.startswith(prefix.encode()) and int(first) <= revision <= int(last):
+                selected[key] = value
+    return selected

@@ -39,7 +39,7 @@ def test_printed_commands_undo_a_deletion_and_a_wrong_put_without_a_pause(
     report = shell.run_commands(
         [CONNECT, f"etcdctl put {KEY} confidential", "etcdctl del --prefix /config/", *history_commands]
     )
-    assert f"1 key was deleted under {KEY}." in report
+    assert f"1 key was deleted under /config/orders/ ({KEY})." in report
     assert "confidential" not in report
     assert follow_last_command(report) == "confidential"
 
@@ -48,7 +48,8 @@ def test_printed_commands_undo_a_deletion_and_a_wrong_put_without_a_pause(
 
     revision = shell.run_commands([CONNECT, "etcdctl put other value --write-out fields"])
     compact = f"etcdctl compact {re.findall(r'Revision. : ([0-9]+)', revision)[0]}"
-    assert f"1 key was deleted under {KEY}." in shell.run_commands([CONNECT, compact, *search_commands])
+    report = shell.run_commands([CONNECT, compact, *search_commands])
+    assert f"1 key was deleted under /config/orders/ ({KEY})." in report
 
     assert "/config/" not in shell.run_commands(["etcd-resize logs provider"])
     assert KEY not in shell.use_policy("read-only").run_commands([f"! {history_commands[0]}"])

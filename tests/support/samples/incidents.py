@@ -9,7 +9,14 @@ from functools import partial
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.instance_status import UNREACHABLE
 from etcd_resize.model.probes.key_values import encode_key
-from etcd_resize.model.recovery.key_history import Deletion, KeyChanges, KeyGroup, Moment, SnapshotHistory
+from etcd_resize.model.recovery.key_history import (
+    Deletion,
+    KeyChanges,
+    KeyGroup,
+    Moment,
+    SnapshotHistory,
+    Summary,
+)
 from etcd_resize.model.recovery.prefix_restore import (
     Batch,
     KeyTally,
@@ -225,10 +232,19 @@ def show_restore() -> str:
 
 
 def show_history() -> str:
-    deletion = Deletion(
-        Moment(48214, int(NOW) - 960, int(NOW) - 900), (KeyGroup(encode_key(b"/config/orders/"), 2),)
+    moment = Moment(48214, int(NOW) - 960, int(NOW) - 900)
+    group = KeyGroup(encode_key(b"/config/orders/"), 2, 48214, 48215)
+    deletion = Deletion(moment, (group,), moment, ("/config/orders/limits", "/config/orders/routes"))
+    routine = Summary(
+        encode_key(b"/jobs/"),
+        26,
+        Moment(48103, int(NOW) - 4500, int(NOW) - 4440),
+        Moment(48229, int(NOW) - 60),
+        ("/jobs/71", "/jobs/72", "/jobs/73"),
     )
-    history = SnapshotHistory(48100, 48230, int(NOW) - 4500, KeyChanges((deletion,)))
+
+    changes = KeyChanges((deletion,), routines=(routine,))
+    history = SnapshotHistory(48100, 48230, int(NOW) - 4500, changes, has_ranges=True)
     account = create_account_with_responses(
         {"begin-history": {"RecoveredAt": 0}, "read-history": {"History": to_dict(history)}}
     )

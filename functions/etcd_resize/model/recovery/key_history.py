@@ -6,6 +6,10 @@ Prefixes are in base64. Times are those that the health check has recorded, in s
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Literal, TypeAlias
+
+SkipReason: TypeAlias = Literal["leased", "patroni", "reserved", "rewritten"]
+"""The reasons why a restore would skip a key. ``rewritten`` is a key that was written again after its deletion."""
 
 
 @dataclass(frozen=True)
@@ -23,20 +27,45 @@ class KeyGroup:
 
     prefix: str
     count: int
+    first_revision: int = 0
+    last_revision: int = 0
+    """The end of the range that selects these keys under the prefix, or 0 if the function has listed no ranges."""
 
 
 @dataclass(frozen=True)
 class Deletion:
-    """Keys that were deleted together. The revision before ``start`` has the last value of each of them."""
+    """Keys that were deleted together.
+
+    If its groups have no ranges, the revision before ``start`` has the last value of each key.
+    """
 
     start: Moment
     groups: tuple[KeyGroup, ...]
     """The keys, divided so that one restore brings back each group."""
+    end: Moment | None = None
+    names: tuple[str, ...] = ()
+    """The printable names of the first keys."""
+    earlier_time: int = 0
+    """A time for ``restore --before`` that selects a state before ``start``, or 0 if the snapshot has none."""
 
     @property
     def count(self) -> int:
         """Return the number of deleted keys."""
         return sum(group.count for group in self.groups)
+
+
+@dataclass(frozen=True)
+class Summary:
+    """Changes in one directory that are reported without a restore command."""
+
+    directory: str
+    count: int
+    start: Moment
+    end: Moment
+    names: tuple[str, ...]
+    """The printable names of the first keys."""
+    reason: SkipReason | None = None
+    """The reason why a restore would skip these keys, or None for routine deletions."""
 
 
 @dataclass(frozen=True)
@@ -47,6 +76,8 @@ class Overwrite:
     key: str
     other_key: str = ""
     """The printable name of another key that a restore with this key as its prefix includes, if there is one."""
+    has_range: bool = False
+    """Whether that restore names only this revision, instead of the whole state before it."""
 
 
 @dataclass(frozen=True)
@@ -63,6 +94,10 @@ class KeyChanges:
     """The number of all overwrites, including those that are left out."""
     skipped_count: int = 0
     """The number of deleted keys that a restore would skip."""
+    routines: tuple[Summary, ...] = ()
+    """The directories with constant deletions."""
+    skipped_deletions: tuple[Summary, ...] = ()
+    skipped_overwrites: tuple[Summary, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -75,3 +110,5 @@ class SnapshotHistory:
     first_time: int
     """The first time that was recorded after the compaction."""
     changes: KeyChanges
+    has_ranges: bool = False
+    """Whether the entries are meant for ranges of revisions. Only then are skipped changes summarized."""

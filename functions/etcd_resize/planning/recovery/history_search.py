@@ -10,7 +10,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_resize.model.recovery.key_history import SnapshotHistory
-from etcd_resize.model.recovery.snapshot_names import extract_revision, extract_time, is_permanent, parse_name
+from etcd_resize.model.recovery.snapshot_names import (
+    extract_revision,
+    extract_time,
+    is_permanent,
+    is_same_or_copy,
+    parse_name,
+)
 from etcd_resize.planning.recovery.point_in_time import count_recoveries
 
 
@@ -44,10 +50,12 @@ class Period:
         return self.first_revision > self.last_revision
 
 
-def trace_lineage(uris: Iterable[str], recovered_at: float) -> SnapshotChain:
+def trace_lineage(uris: Iterable[str], recovered_at: float, created_at: float = 0) -> SnapshotChain:
     """Follow the stack's snapshots back to the last recovery, which began at ``recovered_at``, or 0 if there was none.
 
-    The snapshots of users and of diverged members have no place in time, so they are ignored.
+    The snapshots of users and of diverged members have no place in time, so they are ignored. A permanent snapshot
+    is the end of another cluster, unless it was taken after the stack's creation at ``created_at``, which is 0 if
+    unknown. The stack also keeps such a copy during an outage.
     """
     named_by_stack = filter(parse_name, set(uris))
     ordered = sorted(named_by_stack, key=lambda uri: (extract_time(uri), extract_revision(uri), uri))
@@ -57,9 +65,11 @@ def trace_lineage(uris: Iterable[str], recovered_at: float) -> SnapshotChain:
         has_revision_jump = snapshots and count_recoveries(
             extract_revision(uri), extract_revision(snapshots[-1])
         )
-        if is_permanent(uri) or extract_time(uri) <= recovered_at or has_revision_jump:
+        ends_other_cluster = is_permanent(uri) and not 0 < created_at < extract_time(uri)
+        if ends_other_cluster or extract_time(uri) <= recovered_at or has_revision_jump:
             return SnapshotChain(tuple(snapshots), ends_at_recovery=True)
-        snapshots.append(uri)
+        if not (snapshots and is_same_or_copy(snapshots[-1], uri)):
+            snapshots.append(uri)
     return SnapshotChain(tuple(snapshots), ends_at_recovery=bool(recovered_at))
 
 

@@ -1,32 +1,40 @@
-"""Decide which deletions form one entry of ``etcd-resize history``, and which entries it shows.
-
-A restore writes only missing keys. If the user undoes the entries from the newest to the oldest, each key therefore
-gets its last value, provided that no entry contains a key that was written after the entry began. The other rules of
-the grouping only keep unrelated deletions apart.
-"""
+"""Decide which entries ``etcd-resize history`` shows, and find their directories and times."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+import re
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from os.path import commonprefix
 
 from etcd_resize.model.probes.key_values import decode_key, encode_key
-from etcd_resize.model.recovery.key_history import Deletion, KeyChanges, KeyGroup, Moment, Overwrite
+from etcd_resize.model.recovery.key_history import (
+    Deletion,
+    KeyChanges,
+    Moment,
+    Overwrite,
+    SkipReason,
+    Summary,
+)
+from etcd_resize.model.recovery.prefix_restore import RecordedTime
+from etcd_resize.planning.recovery.point_in_time import MARGIN_SECONDS, choose_recorded_time
+from etcd_resize.planning.recovery.prefix_restore import format_key
 
 MAX_DELETIONS = 10
 MAX_DELETIONS_WITH_PREFIX = 100
 MAX_OVERWRITES = 20
 MAX_OVERWRITES_PER_KEY = 3
 """The limit that keeps a frequently written key from hiding the others. It is lifted if the prefix is that key."""
-MAX_COMMANDS = 10
-"""The number of top-level prefixes in an entry beyond which its keys are grouped by their first byte instead."""
+MAX_SKIPPED_DIRECTORIES = 5
+"""The most summaries for each reason why a restore skips keys. The last one covers all remaining directories."""
+MAX_NAMES = 3
+"""The number of keys that an entry or a summary names."""
 MAX_PREFIX_BYTES = 1024
 """The length at which a prefix is cut, so that it fits into the function's response and into a command."""
-MAX_PAUSE_SECONDS = 90
-"""The longest distance between the recorded times of two consecutive deletions in one entry."""
-_MAX_ENTRIES_IN_MEMORY = 4000
+
+_NUMBERED_NAME_PATTERN = re.compile(rb"[^/0-9]*[0-9][^/]*")
 
 
 def convert_to_argument(prefix: bytes) -> bytes:
@@ -34,121 +42,90 @@ def convert_to_argument(prefix: bytes) -> bytes:
     return prefix[:MAX_PREFIX_BYTES].partition(b"\0")[0]
 
 
-def _find_shared_prefix(keys: Sequence[bytes]) -> bytes:
-    return commonprefix(keys) or b""  # noqa: RUF071 - A prefix of etcd can end after any byte.
+def find_shared_prefix(keys: Sequence[bytes]) -> bytes:
+    """Return the longest prefix of all these keys."""
+    if len(keys) == 1:
+        return keys[0]
+    return commonprefix([min(keys), max(keys)]) or b""  # noqa: RUF071 - A prefix of etcd can end after any byte.
 
 
-def _extract_top_level(key: bytes) -> bytes:
-    """Return a key's first directory, such as ``/config/``, or its first byte if it has none."""
-    return key[: key.find(b"/", 1) + 1 or 1]
+def extract_directory(key: bytes) -> bytes:
+    """Return a key up to its last slash, or its first byte if it has no slash."""
+    return key[: key.rfind(b"/") + 1 or 1]
 
 
-@dataclass(slots=True, eq=False)
-class DeletedKeys:
-    """A summary of deleted keys that does not keep their names."""
-
-    revision: int
-    """The revision of the first deletion."""
-    time: int
-    """The last time that was recorded before the latest deletion, or 0."""
-    last_write: int = 0
-    """The last revision in which one of the keys was written."""
-    count: int = 0
-    groups: dict[bytes, tuple[bytes, int]] = field(default_factory=dict)
-    """The shared prefix and the number of the keys, by their top-level prefix or their first byte."""
-    is_grouped_by_byte: bool = False
-
-    def add_keys(self, prefix: bytes, count: int) -> None:
-        """Add a number of keys that share a prefix."""
-        prefix = prefix[:MAX_PREFIX_BYTES]
-        group = prefix[:1] if self.is_grouped_by_byte else _extract_top_level(prefix)
-        shared, previous_count = self.groups.get(group, (prefix, 0))
-        if not prefix.startswith(shared):
-            shared = _find_shared_prefix([shared, prefix])
-        self.groups[group] = shared, previous_count + count
-        self.count += count
-
-        if len(self.groups) > MAX_COMMANDS and not self.is_grouped_by_byte:
-            groups = self.groups.values()
-            self.groups, self.count, self.is_grouped_by_byte = {}, 0, True
-            for shared, group_count in groups:
-                self.add_keys(shared, group_count)
-
-    def list_prefixes(self) -> list[bytes]:
-        """Return the shared prefix of each group."""
-        return [prefix for prefix, _ in self.groups.values()]
+def find_shared_directory(prefixes: Sequence[bytes]) -> bytes:
+    """Return the longest prefix of all these prefixes that ends with a slash, or else their shared prefix."""
+    shared = find_shared_prefix(prefixes)
+    return shared[: shared.rfind(b"/") + 1] or shared
 
 
-class DeletionGrouper:
-    """A collector that merges the deletions of consecutive revisions into entries, within a fixed amount of memory."""
+class HistoryClock:
+    """The times that the health check has recorded in a history. Each of them begins a window of revisions."""
 
-    def __init__(self, prefix: bytes) -> None:
-        """Begin without entries. ``prefix`` is the one that the user has selected, and may be empty."""
-        self._prefix = prefix
-        self._entries = list[DeletedKeys]()
-        self._omitted = _OmittedEntries(prefix)
-        self._loops = dict[bytes, DeletedKeys]()
-        """The latest entry of single deletions under each top-level prefix. The empty prefix has the latest of all."""
-        self._batches = dict[bytes, DeletedKeys]()
-        """The latest entry of deletions of several keys at once, by their directory."""
+    def __init__(self) -> None:
+        self._times = list[int]()
+        self._revisions = list[int]()
 
-    def add_revision(self, deleted: DeletedKeys, first_time: int) -> None:
-        """Add the deletions of the next revision. ``first_time`` is the first time recorded so far, or 0.
+    def record(self, time: int, revision: int) -> None:
+        """Add the next recorded time, unless it is 0, or a later one has overtaken it."""
+        if time > (self._times[-1] if self._times else 0):
+            self._times.append(time)
+            self._revisions.append(revision)
 
-        A single deletion continues the loop under its top-level prefix, so that other applications do not interrupt
-        that loop. If there is none, it continues the latest loop. Several keys continue a batch in the same directory.
+    def find_window(self, revision: int) -> int:
+        """Return how many times were recorded before a revision."""
+        return bisect_left(self._revisions, revision)
+
+    def measure_seconds(self, earlier_window: int, later_window: int) -> int:
+        """Return the time between the starts of two different windows. The first window ends at its only time."""
+        return self._times[later_window - 1] - self._times[max(0, earlier_window - 1)]
+
+    def locate(self, revision: int) -> Moment:
+        """Return a revision with the recorded times around it."""
+        window = self.find_window(revision)
+        previous_time = self._times[window - 1] if window else 0
+        next_time = self._times[window] if window < len(self._times) else 0
+        return Moment(revision, previous_time, next_time)
+
+    def choose_earlier_time(self, moment: Moment, compacted_revision: int) -> int:
+        """Return a time for ``restore --before`` that selects a state before a change, or 0 if none does.
+
+        The time before the change is preferred. It selects a state that is at least a minute older than the change.
         """
-
-        def is_recent(entry: DeletedKeys | None) -> bool:
-            return entry is not None and deleted.time - (entry.time or first_time) <= MAX_PAUSE_SECONDS
-
-        if deleted.count == 1:
-            (top_level,) = deleted.groups
-            latest, places = self._loops, [top_level, b""]
-        else:
-            shared = _find_shared_prefix(deleted.list_prefixes())
-            latest, places = self._batches, [shared[: shared.rfind(b"/") + 1]]
-        entry = next(filter(is_recent, map(latest.get, places)), None)
-
-        if entry and deleted.last_write < entry.revision:
-            entry.time = deleted.time
-            for prefix, count in deleted.groups.values():
-                entry.add_keys(prefix, count)
-        else:
-            entry = deleted
-            self._entries.append(entry)
-
-        for place in places:
-            latest.pop(place, None)  # The place that was used last must come last.
-            latest[place] = entry
-        if len(self._entries) > _MAX_ENTRIES_IN_MEMORY or len(latest) > _MAX_ENTRIES_IN_MEMORY:
-            self._forget_small_entries()
-
-    def _forget_small_entries(self) -> None:
-        """Keep the largest entries, and the newest ones, which may still grow."""
-        kept_count = _MAX_ENTRIES_IN_MEMORY // 8
-        older, newest = self._entries[:-kept_count], self._entries[-kept_count:]
-        older.sort(key=lambda entry: (entry.count, entry.revision), reverse=True)
-        for entry in older[kept_count:]:
-            self._omitted.add(1, entry.list_prefixes())
-        self._entries = older[:kept_count] + newest
-
-        kept = set(self._entries)
-        for latest in (self._loops, self._batches):
-            remaining = [(place, entry) for place, entry in latest.items() if entry in kept]
-            latest.clear()
-            latest.update(remaining[-2 * kept_count :])
-
-    def list_deletions(self, locate: Callable[[int], Moment]) -> KeyChanges:
-        """Return all entries that are still in memory. ``locate`` finds the recorded times around a revision."""
-        deletions = []
-        for entry in self._entries:
-            groups = (KeyGroup(encode_key(prefix), count) for prefix, count in sorted(entry.groups.values()))
-            deletions.append(Deletion(locate(entry.revision), tuple(groups)))
-        return KeyChanges(tuple(deletions), self._omitted.count, self._omitted.encode_prefixes())
+        for time in (moment.previous_time, moment.previous_time + MARGIN_SECONDS):
+            writes = map(RecordedTime, self._times, self._revisions)
+            state = choose_recorded_time(writes, compacted_revision, time)
+            if isinstance(state, RecordedTime) and state.revision < moment.revision:
+                return time
+        return 0
 
 
-class _OmittedEntries:
+@dataclass(slots=True)
+class Tally:
+    """A count of changes, with their first and last revision, and the first keys."""
+
+    count: int = 0
+    first_revision: int = 0
+    last_revision: int = 0
+    keys: list[bytes] = field(default_factory=list)
+
+    def add(self, revision: int, keys: Sequence[bytes]) -> None:
+        """Add the keys that a revision has changed. It must not precede the revisions so far."""
+        self.count += len(keys)
+        self.first_revision = self.first_revision or revision
+        self.last_revision = revision
+        if len(self.keys) < MAX_NAMES:
+            self.keys += [key for key in keys[: MAX_NAMES - len(self.keys)] if key not in self.keys]
+
+    def summarize(self, directory: bytes, clock: HistoryClock, reason: SkipReason | None = None) -> Summary:
+        """Return the summary of these changes."""
+        start, end = clock.locate(self.first_revision), clock.locate(self.last_revision)
+        names = tuple(map(format_key, self.keys))
+        return Summary(encode_key(directory), self.count, start, end, names, reason)
+
+
+class OmittedEntries:
     """A count of entries, and at most 257 prefixes that cover them all. They differ in the byte after the user's."""
 
     def __init__(self, prefix: bytes) -> None:
@@ -157,37 +134,101 @@ class _OmittedEntries:
         self._prefixes = dict[bytes, bytes]()
 
     def add(self, count: int, prefixes: Iterable[bytes]) -> None:
+        """Add a number of entries that lie under these prefixes."""
         self.count += count
         for prefix in prefixes:
             shared = self._prefixes.setdefault(prefix[: self._length], prefix)
             if not prefix.startswith(shared):
-                self._prefixes[prefix[: self._length]] = _find_shared_prefix([shared, prefix])
+                self._prefixes[prefix[: self._length]] = find_shared_prefix([shared, prefix])
 
     def encode_prefixes(self) -> tuple[str, ...]:
+        """Return the prefixes in base64."""
         return tuple(map(encode_key, sorted(self._prefixes.values())))
 
 
 def select_changes(periods: Sequence[KeyChanges], prefix: bytes) -> KeyChanges:
-    """Merge the changes of periods that do not overlap, and keep the largest deletions and the newest overwrites."""
-    deletions = [deletion for period in periods for deletion in period.deletions]
-    deletions.sort(key=lambda deletion: (deletion.count, deletion.start.revision), reverse=True)
+    """Merge changes that do not overlap, and keep the most notable deletions and the newest overwrites."""
     limit = MAX_DELETIONS_WITH_PREFIX if prefix else MAX_DELETIONS
-    largest = sorted(deletions[:limit], key=lambda deletion: deletion.start.revision, reverse=True)
+    deletions = _rank_deletions(deletion for period in periods for deletion in period.deletions)
+    selected = sorted(deletions[:limit], key=lambda deletion: deletion.start.revision, reverse=True)
+    routines = _merge_by_directory(summary for period in periods for summary in period.routines)
 
-    omitted = _OmittedEntries(prefix)
+    omitted = OmittedEntries(prefix)
     for period in periods:
         omitted.add(period.omitted_count, map(decode_key, period.omitted_prefixes))
     for deletion in deletions[limit:]:
         omitted.add(1, (decode_key(group.prefix) for group in deletion.groups))
+    for routine in routines[limit:]:
+        omitted.add(1, [decode_key(routine.directory)])
 
     return KeyChanges(
-        deletions=tuple(largest),
+        deletions=tuple(selected),
         omitted_count=omitted.count,
         omitted_prefixes=omitted.encode_prefixes(),
         overwrites=_select_overwrites((entry for period in periods for entry in period.overwrites), prefix),
         overwrite_count=sum(period.overwrite_count for period in periods),
         skipped_count=sum(period.skipped_count for period in periods),
+        routines=tuple(routines[:limit]),
+        skipped_deletions=_select_skipped(entry for period in periods for entry in period.skipped_deletions),
+        skipped_overwrites=_select_skipped(
+            entry for period in periods for entry in period.skipped_overwrites
+        ),
     )
+
+
+def _rank_deletions(deletions: Iterable[Deletion]) -> list[Deletion]:
+    """Sort entries by their size, but let the families of directories take turns, so that none fills the list."""
+    family_sizes = Counter[bytes]()
+    turns = []
+    for deletion in sorted(deletions, key=lambda entry: (entry.count, entry.start.revision), reverse=True):
+        family = _find_family(deletion)
+        family_sizes[family] += 1
+        turns.append((family_sizes[family], deletion))
+
+    turns.sort(key=lambda turn: turn[0])
+    return [deletion for _, deletion in turns]
+
+
+def _find_family(deletion: Deletion) -> bytes:
+    """Return what an entry's directory has in common with similar ones: its name without numbers, or its parent."""
+    directory = find_shared_directory([decode_key(group.prefix) for group in deletion.groups])
+    pattern = _NUMBERED_NAME_PATTERN.sub(b"*", directory)
+    if pattern != directory:
+        return pattern
+    return extract_directory(directory.removesuffix(b"/"))
+
+
+def _merge_by_directory(summaries: Iterable[Summary]) -> list[Summary]:
+    """Return one summary for each directory, the largest first."""
+    by_directory = defaultdict[str, list[Summary]](list)
+    for summary in summaries:
+        by_directory[summary.directory].append(summary)
+
+    merged = map(_merge_summaries, by_directory.values())
+    return sorted(merged, key=lambda summary: (summary.count, summary.end.revision), reverse=True)
+
+
+def _merge_summaries(summaries: Sequence[Summary]) -> Summary:
+    first = min(summaries, key=lambda summary: summary.start.revision)
+    last = max(summaries, key=lambda summary: summary.end.revision)
+    directory = find_shared_prefix([decode_key(summary.directory) for summary in summaries])
+    count = sum(summary.count for summary in summaries)
+    return replace(first, directory=encode_key(directory), count=count, end=last.end)
+
+
+def _select_skipped(summaries: Iterable[Summary]) -> tuple[Summary, ...]:
+    """Return the largest directories for each reason, and one summary of the remaining ones."""
+    by_reason = defaultdict[SkipReason | None, list[Summary]](list)
+    for summary in summaries:
+        by_reason[summary.reason].append(summary)
+
+    selected = list[Summary]()
+    for same_reason in by_reason.values():
+        merged = _merge_by_directory(same_reason)
+        selected += merged[: MAX_SKIPPED_DIRECTORIES - 1]
+        if remaining := merged[MAX_SKIPPED_DIRECTORIES - 1 :]:
+            selected.append(_merge_summaries(remaining))
+    return tuple(selected)
 
 
 def _select_overwrites(overwrites: Iterable[Overwrite], prefix: bytes) -> tuple[Overwrite, ...]:
