@@ -187,8 +187,8 @@ class HistoryReport:
         yield self._format_restore(snapshot, prefix, deletion.start, revisions)
         if _is_kubernetes_group(group):
             yield (
-                "  Warning: this snapshot has no time before the deletion, so the command restores the last values."
-                " If Kubernetes deletes them again, name an earlier snapshot, and leave out --before."
+                "  Warning: this snapshot has no time at which these objects existed, so the command restores their"
+                " last values. If Kubernetes deletes them again, name an earlier snapshot, and leave out --before."
             )
 
     def _describe_summary(self, summary: Summary, change: str) -> str:

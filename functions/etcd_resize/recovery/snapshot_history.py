@@ -63,7 +63,7 @@ def read_history(
 
     grouped = group_deletions(scanner.iter_requests, clock, prefix, with_ranges=with_ranges)
     deletions = tuple(
-        replace(deletion, earlier_time=clock.choose_earlier_time(deletion.start, compacted_revision))
+        replace(deletion, earlier_time=clock.choose_earlier_time(deletion, compacted_revision))
         for deletion in grouped.deletions
     )
     parts = [replace(grouped, deletions=deletions), scanner.list_other_changes()]

@@ -236,6 +236,25 @@ def test_key_that_was_written_again_is_named_without_a_command(cluster: Cluster)
     assert list_commands(report) == []
 
 
+@pytest.mark.parametrize(("minutes", "value"), [(0, b"terminating"), (1, b"active"), (3, b"active")])
+def test_key_of_kubernetes_gets_a_time_at_which_it_existed(
+    cluster: Cluster, minutes: int, value: bytes
+) -> None:
+    key = b"/registry/namespaces/shop"
+    cluster.pass_minutes(3)
+    cluster.put(key, b"active")
+    cluster.pass_minutes(minutes)
+    cluster.put(key, b"terminating")
+    cluster.client.delete(key)
+    cluster.clock.now += 60
+
+    report = run_history(cluster)
+    undo_deletions(cluster, report)
+
+    assert read_client_keys(cluster) == {key: value}
+    assert ("Warning" in report) == (value == b"terminating")
+
+
 def test_mistake_beside_a_steady_consumer_is_undone_alone(cluster: Cluster) -> None:
     sessions = [b"/app/sessions/%d" % number for number in range(50)]
     cluster.member.put(dict.fromkeys([b"/app/config/db", *sessions], b"value"))

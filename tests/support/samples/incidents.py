@@ -22,7 +22,7 @@ from etcd_resize.model.recovery.prefix_restore import (
     KeyTally,
     PrefixRestorePlan,
     PrefixRestoreProgress,
-    RecordedTime,
+    RevisionRange,
 )
 from tests.support.account.clusters import add_cluster
 from tests.support.account.damaged_cluster import DamagedCluster
@@ -260,17 +260,23 @@ def show_prefix_restore() -> str:
         None,
         {"missing": KeyTally(2, ("/config/orders/limits", "/config/orders/routes"))},
         (Batch("first", 2, 1),),
-        RecordedTime(0, 48213),
+        revisions=RevisionRange(48214, 48215),
     )
     account = create_account_with_responses(
         {
-            "begin-history": {"RecoveredAt": 0},
-            "begin": {"Plan": to_dict(PrefixRestorePlan(1, 48231, "")), "RecoveredAt": 0},
-            "compare": {"Plan": to_dict(plan), "Obstacle": ""},
+            "begin-history": {"RecoveredAt": 0, "KnowsRanges": True},
+            "begin": {
+                "Plan": to_dict(PrefixRestorePlan(1, 48231, "")),
+                "RecoveredAt": 0,
+                "KnowsRanges": True,
+            },
+            "compare-range": {"Plan": to_dict(plan), "Obstacle": ""},
             "write": {"Progress": to_dict(PrefixRestoreProgress("", 1, 2))},
         }
     )
-    return run(account, f"restore s3://bucket/{NEW_SNAPSHOT_KEY} --prefix /config/orders/ --before r48214")
+    return run(
+        account, f"restore s3://bucket/{NEW_SNAPSHOT_KEY} --prefix /config/orders/ --before r48214-48215"
+    )
 
 
 def create_account_with_responses(responses: dict[str, object]) -> FakeAccount:

@@ -45,8 +45,10 @@ class Deletion:
     end: Moment | None = None
     names: tuple[str, ...] = ()
     """The printable names of the first keys."""
+    created_revision: int = 0
+    """A revision at which some of the keys already existed."""
     earlier_time: int = 0
-    """A time for ``restore --before`` that selects a state before ``start``, or 0 if the snapshot has none."""
+    """A time for ``restore --before`` that selects a state with some of the keys, or 0 if the snapshot has none."""
 
     @property
     def count(self) -> int:

@@ -51,7 +51,8 @@ class DeleteRequest(NamedTuple):
     revision: int
     keys: Sequence[bytes]
     written_at: int
-    """The revision of the last write that prevents these keys from joining an entry which began before it."""
+    """The last revision that has created one of the keys, or without ranges, written one. The keys join no entry
+    that had begun by then."""
 
     def find_prefix(self) -> bytes:
         """Return the longest prefix of all keys that a command can name."""
@@ -95,6 +96,7 @@ class _Entry:
 
     first_revision: int
     first_window: int
+    created_revision: int
     last_revision: int = 0
     last_window: int = 0
     count: int = 0
@@ -114,6 +116,7 @@ class _Entry:
         self.last_window = window
         self.count += len(keys)
         self.request_count += 1
+        self.created_revision = min(self.created_revision, request.written_at)
         self.names += keys[: MAX_NAMES - len(self.names)]
 
         if shared not in {b"", b"/"}:
@@ -189,7 +192,7 @@ class _Series:
             self.omitted.add(len(smallest), prefixes)
             del self.entries[:MAX_DELETIONS_WITH_PREFIX]
 
-        self.entries.append(_Entry(revision, window))
+        self.entries.append(_Entry(revision, window, created_revision=revision))
 
     @property
     def entry_count(self) -> int:
@@ -306,4 +309,5 @@ class _DeletionGrouper:
             groups=tuple(groups),
             end=self._clock.locate(entry.last_revision),
             names=tuple(map(format_key, entry.names)),
+            created_revision=entry.created_revision,
         )

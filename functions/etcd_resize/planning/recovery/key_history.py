@@ -88,15 +88,19 @@ class HistoryClock:
         next_time = self._times[window] if window < len(self._times) else 0
         return Moment(revision, previous_time, next_time)
 
-    def choose_earlier_time(self, moment: Moment, compacted_revision: int) -> int:
-        """Return a time for ``restore --before`` that selects a state before a change, or 0 if none does.
+    def choose_earlier_time(self, deletion: Deletion, compacted_revision: int) -> int:
+        """Return a time for ``restore --before`` that selects a state with an entry's keys, or 0 if none does.
 
-        The time before the change is preferred. It selects a state that is at least a minute older than the change.
+        The time before the entry is preferred. It selects a state that is at least a minute older than the entry.
         """
-        for time in (moment.previous_time, moment.previous_time + MARGIN_SECONDS):
+        start = deletion.start
+        for time in (start.previous_time, start.previous_time + MARGIN_SECONDS):
             writes = map(RecordedTime, self._times, self._revisions)
             state = choose_recorded_time(writes, compacted_revision, time)
-            if isinstance(state, RecordedTime) and state.revision < moment.revision:
+            if (
+                isinstance(state, RecordedTime)
+                and deletion.created_revision < state.revision < start.revision
+            ):
                 return time
         return 0
 
