@@ -61,6 +61,9 @@ _TOMBSTONE_PATTERN = re.compile(rb"_\0\0\0\0.{4}t\n(?=[\x80-\xff]{0,3}[\0-\x7f])
 """Matches the end of a deletion's revision and the tag of its key, if the length of a key follows."""
 _REVISION_FIELDS_PATTERN = re.compile(rb"(?:[\x10\x18\x20][\x80-\xff]{0,9}[\0-\x7f])*")
 """Matches the three integers between the key and the value of a record."""
+_LEASE_FIELD_PATTERN = re.compile(rb"\x30[\x80-\xff]{0,9}[\0-\x7f]\Z")
+"""Matches the lease at the end of a record, and the end of a few values."""
+_MAX_LEASE_FIELD_BYTES = 11
 _COMPACTION_KEYS = b"finishedCompactRev", b"scheduledCompactRev"
 _CHUNK_BYTES = 1024 * 1024
 _AUTH_ENABLED = b"\1"
@@ -338,6 +341,12 @@ def parse_value_and_lease(record: bytes) -> tuple[bytes, int]:
     skipped = _REVISION_FIELDS_PATTERN.match(record, min(key_offset + key_length, len(record)))
     fields = dict(_decode_protobuf_fields(record[skipped.end() :] if skipped else record))
     return fields.get(_VALUE_TAG, b""), fields.get(_LEASE_TAG, 0)
+
+
+def has_lease(record: bytes) -> bool:
+    """Return whether the record of a revision has a lease. That is its last field, so most records need no parsing."""
+    may_have_lease = _LEASE_FIELD_PATTERN.search(record[-_MAX_LEASE_FIELD_BYTES:])
+    return bool(may_have_lease and parse_value_and_lease(record)[1])
 
 
 def read_lease_ttls(read: ReadAt) -> dict[int, int]:

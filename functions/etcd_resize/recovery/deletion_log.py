@@ -5,6 +5,7 @@ from __future__ import annotations
 import marshal
 import zlib
 from collections.abc import Iterator
+from itertools import chain
 
 _CHUNK_KEYS = 4000
 """The number of deletions that are compressed together."""
@@ -52,6 +53,13 @@ class DeletionLog:
         self._latest_bytes = 0
 
     def __iter__(self) -> Iterator[tuple[int, bytes, int]]:
-        for chunk in self._chunks:
-            yield from marshal.loads(zlib.decompress(chunk))  # noqa: S302 - This object has written the chunk.
-        yield from self._latest
+        chunks = (marshal.loads(zlib.decompress(chunk)) for chunk in self._chunks)  # noqa: S302 - They are its own.
+        return chain(chain.from_iterable(chunks), self._latest)
+
+    def iter_first_keys(self) -> Iterator[tuple[int, bytes]]:
+        """Yield each revision with the first key that it has deleted."""
+        previous_revision = 0
+        for revision, key, _ in self:
+            if revision != previous_revision:
+                yield revision, key
+            previous_revision = revision

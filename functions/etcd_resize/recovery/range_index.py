@@ -46,7 +46,7 @@ def choose_restorable_write(previous_write: int | None, write: int, record: byte
     ``previous_write`` is None if the new write creates the key. The result has a lease only if all writes since the
     creation had one. A restore skips such a key.
     """
-    if previous_write is not None and snapshot_file.parse_value_and_lease(record)[1]:
+    if previous_write is not None and snapshot_file.has_lease(record):
         return previous_write
     return write
 

@@ -27,6 +27,7 @@ from etcd_resize.model.recovery.key_history import (
 from etcd_resize.planning.access.users import RESERVED_PREFIX
 from etcd_resize.planning.recovery import key_history, patroni
 from etcd_resize.planning.recovery.deletion_entries import DeleteRequest, group_deletions
+from etcd_resize.planning.recovery.deletion_loops import find_loops
 from etcd_resize.planning.recovery.key_history import MAX_OVERWRITES, HistoryClock, Tally
 from etcd_resize.planning.recovery.prefix_restore import (
     find_patroni_prefixes,
@@ -61,7 +62,8 @@ def read_history(
     scanner.scan()
     clock = scanner.clock
 
-    grouped = group_deletions(scanner.iter_requests, clock, prefix, with_ranges=with_ranges)
+    loops = find_loops(scanner.deletions.iter_first_keys(), clock)
+    grouped = group_deletions(scanner.iter_requests(), loops, clock, prefix, with_ranges=with_ranges)
     deletions = tuple(
         replace(deletion, earlier_time=clock.choose_earlier_time(deletion, compacted_revision))
         for deletion in grouped.deletions
@@ -102,6 +104,7 @@ class _HistoryScanner:
 
     def __init__(self, read: ReadAt, prefix: bytes, listed_revisions: range, *, with_ranges: bool) -> None:
         self.clock = HistoryClock()
+        self.deletions = DeletionLog()
 
         self._read = read
         self._prefix = prefix
@@ -114,7 +117,6 @@ class _HistoryScanner:
         """The location of each existing key's last write. Its revision is that of the creation if there are ranges."""
         self._restorable_writes = dict[bytes, int]()
         """The write that a range would restore, for the keys where that is not the last write."""
-        self._deletions = DeletionLog()
         self._skipped_deletions = _SkippedChanges(prefix)
 
         self._overwrite_count = 0
@@ -168,8 +170,8 @@ class _HistoryScanner:
     def _reserve_memory(self, key: bytes) -> None:
         """Account for another key in memory, and raise Refused if it does not fit."""
         self._index_bytes += len(key) + INDEX_ENTRY_BYTES
-        if self._index_bytes + self._deletions.size > snapshot_index.MAX_INDEX_BYTES:
-            key_count = len(self._last_writes) + len(self._deletions.repeated_deletions)
+        if self._index_bytes + self.deletions.size > snapshot_index.MAX_INDEX_BYTES:
+            key_count = len(self._last_writes) + len(self.deletions.repeated_deletions)
             raise Refused(
                 f"the search would have to remember more than {key_count:,} keys, which exceeds the function's"
                 " memory",
@@ -195,7 +197,7 @@ class _HistoryScanner:
 
         if key in self._restorable_writes and not lease:
             _, previous_lease = self._read_value_and_lease(self._restorable_writes[key])
-        if reason := self._find_skip_reason(key, lease or previous_lease):
+        if reason := self._find_skip_reason(key, is_leased=bool(lease or previous_lease)):
             self._skipped_overwrites.add(reason, revision, key)
             return
 
@@ -219,7 +221,7 @@ class _HistoryScanner:
 
         restorable_write = self._restorable_writes.pop(key, last_write)
         self._index_bytes -= len(key) + INDEX_ENTRY_BYTES
-        if self._deletions.mark_deleted(revision, key):
+        if self.deletions.mark_deleted(revision, key):
             self._reserve_memory(key)
 
         if not self._is_listed(revision, key):
@@ -227,41 +229,44 @@ class _HistoryScanner:
         if self._prefix:
             self._note_changed_key(revision, key)
 
-        if reason := self._find_skip_reason(key, self._read_value_and_lease(restorable_write)[1]):
+        is_leased = snapshot_file.has_lease(self._read_record(restorable_write))
+        if reason := self._find_skip_reason(key, is_leased=is_leased):
             self._skipped_deletions.add(reason, revision, key)
         else:
-            self._deletions.append(revision, key, last_write // _LOCATION_LIMIT)
+            self.deletions.append(revision, key, last_write // _LOCATION_LIMIT)
 
     def _is_listed(self, revision: int, key: bytes) -> bool:
         return revision in self._listed_revisions and key.startswith(self._prefix)
 
-    def _find_skip_reason(self, key: bytes, lease: int) -> SkipReason | None:
+    def _find_skip_reason(self, key: bytes, *, is_leased: bool) -> SkipReason | None:
         if key.startswith(_RESERVED_PREFIX):
             return "reserved"
         if self._patroni_prefixes and not self._patroni_prefixes.isdisjoint(list_parent_prefixes(key)):
             return "patroni"
-        return "leased" if lease else None
+        return "leased" if is_leased else None
+
+    def _read_record(self, write: int) -> bytes:
+        return self._read(*divmod(write % _LOCATION_LIMIT, LENGTH_LIMIT))
 
     def _read_value_and_lease(self, write: int) -> tuple[bytes, int]:
-        offset, length = divmod(write % _LOCATION_LIMIT, LENGTH_LIMIT)
-        return snapshot_file.parse_value_and_lease(self._read(offset, length))
+        return snapshot_file.parse_value_and_lease(self._read_record(write))
 
     # --- The results of the scan ---
 
-    def _is_rewritten(self, revision: int, key: bytes) -> bool:
-        """Return whether a range would leave a deleted key alone, because it was written again."""
-        is_changed = key in self._last_writes or self._deletions.repeated_deletions.get(key, 0) > revision
-        return is_changed and self._with_ranges
-
     def iter_requests(self) -> Iterator[DeleteRequest]:
-        """Yield the deletions that a restore would undo, by their revision."""
+        """Yield the deletions that a restore would undo, by their revision. Call this only once.
+
+        A range leaves a key alone that was written again, so such a deletion is counted as skipped instead.
+        """
+        repeated = self.deletions.repeated_deletions
         keys = list[bytes]()
         current_revision = last_written_at = 0
 
-        for revision, key, written_at in self._deletions:
-            if self._is_rewritten(revision, key):
-                continue
-            if revision != current_revision:
+        for revision, key, written_at in self.deletions:
+            is_rewritten = key in self._last_writes or (key in repeated and repeated[key] > revision)
+            if is_rewritten and self._with_ranges:
+                self._skipped_deletions.add("rewritten", revision, key)
+            elif revision != current_revision:
                 if keys:
                     yield DeleteRequest(current_revision, keys, last_written_at)
                 current_revision, keys, last_written_at = revision, [key], written_at
@@ -273,12 +278,8 @@ class _HistoryScanner:
             yield DeleteRequest(current_revision, keys, last_written_at)
 
     def list_other_changes(self) -> KeyChanges:
-        """Return the overwrites, and the changes that a restore would skip."""
-        rewritten = _SkippedChanges(self._prefix)
-        for revision, key, _ in self._deletions:
-            if self._is_rewritten(revision, key):
-                rewritten.add("rewritten", revision, key)
-        skipped = self._skipped_deletions.summarize(self.clock) + rewritten.summarize(self.clock)
+        """Return the overwrites, and the changes that a restore would skip. Call this after ``iter_requests``."""
+        skipped = self._skipped_deletions.summarize(self.clock)
 
         return KeyChanges(
             overwrites=tuple(self._iter_overwrites()),

@@ -7,9 +7,9 @@ over the key of another entry. The other rules of the grouping only keep unrelat
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, TypeAlias
 
 from etcd_resize.model.probes.key_values import encode_key
 from etcd_resize.model.recovery.key_history import Deletion, KeyChanges, KeyGroup
@@ -45,7 +45,8 @@ MAX_INTERRUPTIONS = 2
 _Kind: TypeAlias = Literal["single", "batch", "loop"]
 
 
-class DeleteRequest(NamedTuple):
+@dataclass(slots=True)
+class DeleteRequest:
     """The restorable keys that one revision has deleted."""
 
     revision: int
@@ -54,26 +55,18 @@ class DeleteRequest(NamedTuple):
     """The last revision that has created one of the keys, or without ranges, written one. The keys join no entry
     that had begun by then."""
 
-    def find_prefix(self) -> bytes:
-        """Return the longest prefix of all keys that a command can name."""
-        return convert_to_argument(find_shared_prefix(self.keys))
-
 
 def group_deletions(
-    read_requests: Callable[[], Iterable[DeleteRequest]],
+    requests: Iterable[DeleteRequest],
+    loops: DeletionLoops,
     clock: HistoryClock,
     prefix: bytes,
     *,
     with_ranges: bool,
 ) -> KeyChanges:
-    """Return the entries under the user's prefix. ``read_requests`` is called twice, and yields the oldest first."""
-    loops = DeletionLoops(
-        (clock.find_window(request.revision), extract_directory(request.find_prefix()))
-        for request in read_requests()
-    )
-
+    """Return the entries under the user's prefix. The oldest request must come first."""
     grouper = _DeletionGrouper(loops, clock, prefix, with_ranges=with_ranges)
-    for request in read_requests():
+    for request in requests:
         grouper.add_request(request)
     return select_changes(grouper.list_changes(), prefix)
 
@@ -117,7 +110,8 @@ class _Entry:
         self.count += len(keys)
         self.request_count += 1
         self.created_revision = min(self.created_revision, request.written_at)
-        self.names += keys[: MAX_NAMES - len(self.names)]
+        if len(self.names) < MAX_NAMES:
+            self.names += keys[: MAX_NAMES - len(self.names)]
 
         if shared not in {b"", b"/"}:
             self._add_keys(shared[:1], shared, len(keys))
@@ -223,7 +217,7 @@ class _DeletionGrouper:
 
     def add_request(self, request: DeleteRequest) -> None:
         """Add the deletions of the next revision."""
-        shared = request.find_prefix()
+        shared = convert_to_argument(find_shared_prefix(request.keys))
         window = self._clock.find_window(request.revision)
         series = self._choose_series(request, extract_directory(shared), window)
 

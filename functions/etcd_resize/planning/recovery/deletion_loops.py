@@ -13,7 +13,7 @@ from itertools import groupby
 from operator import itemgetter
 from statistics import median
 
-from etcd_resize.planning.recovery.key_history import find_shared_prefix
+from etcd_resize.planning.recovery.key_history import HistoryClock, extract_directory, find_shared_prefix
 
 MIN_LOOP_DIRECTORIES = 20
 """The number of directories in one window from which their deletions count as a loop."""
@@ -78,6 +78,13 @@ class DeletionLoops:
         if prefix is None or self._unnumbered_counts[prefix] > MAX_UNNUMBERED_DIRECTORIES:
             return prefix
         return prefix if _DIGIT_PATTERN.search(directory, len(prefix)) else None
+
+
+def find_loops(first_keys: Iterable[tuple[int, bytes]], clock: HistoryClock) -> DeletionLoops:
+    """Find the loops, given the revision and the first key of each request, oldest first."""
+    return DeletionLoops(
+        (clock.find_window(revision), extract_directory(key)) for revision, key in first_keys
+    )
 
 
 def _sample_visits(directories: Iterable[bytes]) -> Counter[bytes]:
