@@ -338,7 +338,11 @@ def test_nothing_is_written_if_the_snapshot_before_an_overwrite_fails(etcd: Path
     run = member.start_restore(snapshot, overwrite=True)
     run.compare()
     invoke = member.services.proxy.invoke
-    denied = {"refused": "cannot store it", "now": time.time()}
+    denied = {
+        "refused": "cannot store it",
+        "problem": {"kind": "refused", "text": "cannot store it"},
+        "now": time.time(),
+    }
     member.services.proxy.invoke = lambda event, seconds: (
         denied if event["do"] == "copy" else invoke(event, seconds)
     )

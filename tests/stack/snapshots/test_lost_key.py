@@ -79,7 +79,8 @@ def test_repair_and_delete_keep_the_data_although_the_key_is_lost(
     assert re.search(r"and the snapshots with it\. Run etcd-resize (--stack lostkey )?repair", refusal), (
         refusal
     )
-    assert "is fine" in run("etcd-resize repair --yes")
+    assert "2 of 2 members are healthy" in run("etcd-resize repair --yes")
+    run("etcd-resize snapshot")
 
     lost_key = delete_key(world)
     playground.client("ec2").terminate_instances(InstanceIds=[world.get_machine(2).instance])

@@ -238,7 +238,7 @@ def assert_a_forged_event_gets_no_certificate(world: World) -> None:
 
     class Listener(StreamRequestHandler):
         def handle(self) -> None:
-            self.wfile.write(f"ready 3.6.17\netcd: \n{get_instance_public_key()}".encode())
+            self.wfile.write(f"ready 3.6.17\netcd: \n{get_instance_public_key().strip()}\nend\n".encode())
             received.extend(self.rfile.read())
 
     before = world.describe_members_by_id()

@@ -35,7 +35,7 @@ WITHOUT_PROTECTION = DenialHint(
 )
 WITHOUT_TLS = DenialHint(
     r"\bkms:|new key policy",
-    "In a new stack, Tls=off needs no KMS key together with SnapshotKeyArn=off. But then the bucket's readers can read"
+    "In a new stack, Tls=off needs no KMS key together with SnapshotKeyArn=off, but then the bucket's readers can read"
     " the data, and etcd neither encrypts its connections nor checks certificates, which you cannot change later",
 )
 WITHOUT_DNS = DenialHint(
