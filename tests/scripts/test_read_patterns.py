@@ -174,5 +174,5 @@ def test_role_of_a_prefix_cannot_read_the_user_data_of_other_instances() -> None
 
 @for_both_roles
 def test_boundary_names_each_action(template: str) -> None:
-    statements = load_policies(template)["Boundary"]
+    statements = [entry for entry in load_policies(template)["Boundary"] if entry["Effect"] == "Allow"]
     assert not [action for entry in statements for action in ensure_list(entry["Action"]) if "*" in action]

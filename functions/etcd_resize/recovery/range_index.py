@@ -166,7 +166,7 @@ class _RangeScanner:
         if record:
             self._add_key(self.overwritten, key)
         elif key in self.overwritten:
-            self.overwritten.remove(key)
+            self.overwritten.discard(key)
             self._index_bytes -= len(key) + INDEX_ENTRY_BYTES
 
         if key not in self._locations:

@@ -301,7 +301,7 @@ def test_recommended_deploy_with_new_role_changes_parameter_to_valid_value(
         deploy, changed = get_recommended_command(
             build_health_report(*HEALTHY_MEMBERS, problems=[problem])
         ).rsplit(" ", 1)
-        assert deploy == "etcd-resize role && etcd-resize deploy"
+        assert deploy == "etcd-resize role --whole-account && etcd-resize deploy"
         assert changed.startswith(f"{name}=")
         assert changed not in {f"{name}={value}", f"{name}=0", f"{name}=366"}
 

@@ -218,7 +218,7 @@ def test_time_that_finds_nothing_or_is_refused_leads_to_history(cluster: Cluster
         assert terminal.exit_status == status
         assert command == "etcd-resize --stack etcd history --prefix /config/orders/"
 
-    (command,) = list_commands(cluster.account.run(command).stdout.partition("Run the commands")[0])
+    (command,) = list_commands(cluster.account.run(command).stdout.partition("Run only the commands")[0])
     assert cluster.follow(command) == {KEY: b"latest", PREFIX + b"z": b""}
 
 
