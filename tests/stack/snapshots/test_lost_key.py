@@ -139,7 +139,7 @@ def test_key_of_each_failed_creation_is_named_and_can_be_removed(
     assert remove_buckets_and_keys(desk, playground, printed, [script]) == ["PendingDeletion"]
 
     assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
-    printed = desk.run_commands(["etcd-resize deploy --yes RestoreFrom="])
+    printed = desk.run_commands(["etcd-resize deploy --yes RestoreFrom=off"])
     assert remove_buckets_and_keys(desk, playground, printed) == ["PendingDeletion"]
 
     key = playground.get_outputs(world.stack)["SnapshotKey"]

@@ -54,8 +54,9 @@ def test_local_file_must_be_uploaded(
     Path(path).parent.mkdir(exist_ok=True)
     Path(path).touch()
     assert main(["restore", path, *options]) == 1
-    *upload, target = shlex.split(capsys.readouterr().err.splitlines()[1])
-    assert upload == ["aws", "s3", "cp", path]
+    upload = shlex.split(capsys.readouterr().err.splitlines()[1])
+    target = upload.pop(4)
+    assert upload == ["aws", "s3", "cp", path, "--sse", "aws:kms", "--sse-kms-key-id", "YOUR_KEY"]
     validate_snapshot_location(target)
 
 
