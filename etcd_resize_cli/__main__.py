@@ -15,41 +15,48 @@ from functools import cache, partial
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from botocore.exceptions import (
-    BotoCoreError,
-    ClientError,
-    EndpointConnectionError,
-    LoginRefreshRequired,
-    NoCredentialsError,
-    SSOTokenLoadError,
-    TokenRetrievalError,
-    UnauthorizedSSOTokenError,
-)
+from etcd_resize_cli.terminal.signals import die_on_interrupt, install_interrupt_handler
 
-from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
-from etcd_resize_cli.command_line.follow_up import add_global_options
-from etcd_resize_cli.command_line.global_options import DEFAULT_STACK_NAME, GlobalOptions
-from etcd_resize_cli.errors import CommandError, UpdateError
-from etcd_resize_cli.manual.topics import format_reading_hints
-from etcd_resize_cli.subcommands.catalog import (
-    ONLINE_SUBCOMMAND_NAMES,
-    SUBCOMMANDS,
-    SUBCOMMANDS_BY_HELP_SECTION,
-    Output,
-)
-from etcd_resize_cli.subcommands.help import print_topic
-from etcd_resize_cli.subcommands.inputs import list_argument_texts, read_global_options
-from etcd_resize_cli.subcommands.parsers import (
-    SubcommandParser,
-    SuggestingParser,
-    add_subparser,
-    build_global_options_parser,
-    load_subcommand,
-    split_program_arguments,
-)
-from etcd_resize_cli.terminal.activity import report_activity, show_activity
-from etcd_resize_cli.terminal.interruptions import EXPIRED_CREDENTIALS_CODES, print_notes_and_terminate
-from etcd_resize_cli.terminal.streams import escape_output, filter_output, wrap_output
+with die_on_interrupt():
+    from botocore.exceptions import (
+        BotoCoreError,
+        ClientError,
+        EndpointConnectionError,
+        LoginRefreshRequired,
+        NoCredentialsError,
+        SSOTokenLoadError,
+        TokenRetrievalError,
+        UnauthorizedSSOTokenError,
+    )
+
+    from etcd_resize.errors import EtcdResizeError, InvalidRequest, Refused
+    from etcd_resize_cli.command_line.follow_up import add_global_options
+    from etcd_resize_cli.command_line.global_options import DEFAULT_STACK_NAME, GlobalOptions
+    from etcd_resize_cli.errors import CommandError, UpdateError
+    from etcd_resize_cli.manual.topics import format_reading_hints
+    from etcd_resize_cli.subcommands.catalog import (
+        ONLINE_SUBCOMMAND_NAMES,
+        SUBCOMMANDS,
+        SUBCOMMANDS_BY_HELP_SECTION,
+        Output,
+    )
+    from etcd_resize_cli.subcommands.help import print_topic
+    from etcd_resize_cli.subcommands.inputs import list_argument_texts, read_global_options
+    from etcd_resize_cli.subcommands.parsers import (
+        SubcommandParser,
+        SuggestingParser,
+        add_subparser,
+        build_global_options_parser,
+        load_subcommand,
+        split_program_arguments,
+    )
+    from etcd_resize_cli.terminal.activity import report_activity, show_activity
+    from etcd_resize_cli.terminal.interruptions import (
+        EXPIRED_CREDENTIALS_CODES,
+        handle_unraisable_error,
+        print_notes_and_terminate,
+    )
+    from etcd_resize_cli.terminal.streams import escape_output, filter_output, wrap_output
 
 if TYPE_CHECKING:
     from etcd_resize_cli.cloud.session.account import Account
@@ -134,7 +141,8 @@ def _configure_standard_streams() -> None:
 def main(argv: list[str] | None = None) -> int:
     """Run ``etcd-resize`` with the arguments ``argv`` or those of this process, and return the exit status.
 
-    If ``vpc`` or ``connect`` fails, also print a text to stdout that makes the calling shell command fail.
+    If ``vpc`` or ``connect`` fails, also print a text to stdout that makes the calling shell command fail. Without
+    ``argv``, a process that Ctrl-C has interrupted dies from that signal instead of exiting with the status.
     """
     if argv is None:
         if "_ARGCOMPLETE" in os.environ:  # The user has pressed Tab.
@@ -142,6 +150,8 @@ def main(argv: list[str] | None = None) -> int:
         # Let ``etcd-resize … | head`` end without an error.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         signal.signal(signal.SIGTERM, print_notes_and_terminate)
+        install_interrupt_handler()
+        sys.unraisablehook = handle_unraisable_error
         # Python's last garbage collection would scan all of boto3's service models, and delay the exit.
         atexit.register(gc.freeze)
         _configure_standard_streams()

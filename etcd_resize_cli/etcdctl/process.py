@@ -15,6 +15,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.etcdctl.arguments import PER_MEMBER_COMMANDS, REFUSED_FLAGS, EtcdctlArguments
 from etcd_resize_cli.etcdctl.relay import Relay
 from etcd_resize_cli.terminal.activity import hide_activity
+from etcd_resize_cli.terminal.signals import record_signal
 
 DEFAULT_TIMEOUTS = {"--command-timeout": "30s", "--dial-timeout": "30s"}
 """etcdctl's own defaults of five and two seconds leave no time for Lambda, or for passing over a dead member."""
@@ -52,14 +53,15 @@ def run_etcdctl(program: str, arguments: EtcdctlArguments, relay: Relay) -> int:
 
     command_line = [program, *build_timeout_flags(os.environ), *arguments.words]
     signals = _SignalForwarder()
-    with signals.install(), hide_activity(), serve_sockets(forwarders) as endpoints:
-        environment = build_environment(os.environ, endpoints)
-        with subprocess.Popen(command_line, env=environment) as process:
-            signals.forward_to(process)
-            status = process.wait()
+    with signals.install():
+        with hide_activity(), serve_sockets(forwarders) as endpoints:
+            environment = build_environment(os.environ, endpoints)
+            with subprocess.Popen(command_line, env=environment) as process:
+                signals.forward_to(process)
+                status = process.wait()
 
-    if relay.has_unresolved_write:
-        print(UNKNOWN_OUTCOME_MESSAGE, file=sys.stderr)
+        if relay.has_unresolved_write:
+            print(UNKNOWN_OUTCOME_MESSAGE, file=sys.stderr)
     return status if status >= 0 else SIGNAL_STATUS_OFFSET - status
 
 
@@ -89,11 +91,11 @@ def _get_variable_name(flag: str) -> str:
 
 
 class _SignalForwarder:
-    """Lets a signal end etcdctl instead of this process, which must still remove the sockets."""
+    """Lets a signal end etcdctl first. This process removes the sockets, and dies from the signal when it exits."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
-        self._early_signals: list[int] = []
+        self._signals: list[int] = []
 
     @contextmanager
     def install(self) -> Iterator[None]:
@@ -107,15 +109,16 @@ class _SignalForwarder:
         finally:
             for number, handler in previous.items():
                 signal.signal(number, handler)
+            for number in self._signals:
+                record_signal(number)
 
     def forward_to(self, process: subprocess.Popen[bytes]) -> None:
         """Send all signals to this process, including those that have arrived before it started."""
         self._process = process
-        for number in self._early_signals:
+        for number in self._signals:
             process.send_signal(number)
 
     def _handle_signal(self, number: int, _frame: object) -> None:
+        self._signals.append(number)
         if self._process:
             self._process.send_signal(number)
-        else:
-            self._early_signals.append(number)

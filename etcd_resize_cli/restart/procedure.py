@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import wait as wait_for_futures
 from dataclasses import replace
 from functools import partial
 
@@ -57,6 +59,9 @@ HEALTH_TIMEOUT_SECONDS = 300.0
 """How long a member may take to become healthy after a restart of its instance, unless it is still starting."""
 RECONNECT_TIMEOUT_SECONDS = 15.0
 """How long the members may take to connect to a restarted member, or to notice that their leader is dead."""
+FINISHING_RESTART_MESSAGE = (
+    "\nFinishing the restart that has begun. Another Ctrl-C may leave the instance stopped."
+)
 
 
 def restart_members(
@@ -243,12 +248,19 @@ def _announce_restarts(
 
 
 def _restart_instances(account: Account, instances: Collection[str], user_data: bytes | None) -> None:
-    """Restart the instances with these IDs concurrently."""
+    """Restart the instances with these IDs concurrently. After Ctrl-C, still wait until they have started again."""
     with ThreadPoolExecutor(len(instances)) as pool:
         restarts = [
             pool.submit(instance_power.stop_and_start_instance, account, instance, user_data)
             for instance in instances
         ]
+        try:
+            # If Ctrl-C interrupted the pool's own wait, Python 3.11 would abandon the threads.
+            wait_for_futures(restarts)
+        except KeyboardInterrupt:
+            print(FINISHING_RESTART_MESSAGE, file=sys.stderr)
+            raise
+
     for restart in restarts:
         restart.result()
 

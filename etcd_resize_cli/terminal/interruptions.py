@@ -13,6 +13,8 @@ from contextlib import contextmanager
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize_cli.terminal.signals import die_from_signal, record_signal
+
 EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
 """The error codes with which AWS rejects expired credentials."""
 NOT_STARTED_NOTE = "The requested change has not started. To make it, run this command again."
@@ -46,9 +48,18 @@ def _have_credentials_expired(error: ClientError) -> bool:
 
 def print_notes_and_terminate(signal_number: int, _frame: object) -> None:
     """Print what is left undone, and then let the signal end the process as it would without this handler."""
+    record_signal(signal_number)
     signal.signal(signal_number, signal.SIG_DFL)
     try:
         for note in _active_notes:
             print(note, file=sys.stderr)
     finally:
-        signal.raise_signal(signal_number)
+        die_from_signal(signal_number)
+
+
+def handle_unraisable_error(unraisable: sys.UnraisableHookArgs) -> None:
+    """Treat Ctrl-C like SIGTERM where Python would ignore its exception, as in a finalizer or the wait for threads."""
+    if isinstance(unraisable.exc_value, KeyboardInterrupt):
+        print_notes_and_terminate(signal.SIGINT, None)
+    else:
+        sys.__unraisablehook__(unraisable)

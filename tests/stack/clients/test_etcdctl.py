@@ -166,7 +166,7 @@ def test_sockets_are_private_and_vanish_after_ctrl_c(user: EtcdctlUser, folder: 
         assert not list_listening_tcp_sockets(process.pid)
 
         process.send_signal(signal.SIGINT)
-        assert process.wait(COMMAND_TIMEOUT_SECONDS) == 130
+        assert process.wait(COMMAND_TIMEOUT_SECONDS) == -signal.SIGINT
         assert process.communicate() == ("", "")
 
     assert list(folder.iterdir()) == []
@@ -232,7 +232,7 @@ def test_ctrl_c_during_a_write_ends_the_command_at_once_and_says_that_it_is_unkn
         process.send_signal(signal.SIGINT)
         _, messages = process.communicate(timeout=COMMAND_TIMEOUT_SECONDS)
 
-    assert (process.returncode, messages.startswith(UNKNOWN_OUTCOME)) == (130, True)
+    assert (process.returncode, messages.startswith(UNKNOWN_OUTCOME)) == (-signal.SIGINT, True)
     assert list(folder.iterdir()) == []
 
 
