@@ -25,7 +25,7 @@ from etcd_resize_cli.terminal.interruptions import EXPIRED_CREDENTIALS_CODES
 FOLDER_NAME = "failed-instances"
 """The folder in the configuration that has one file for each instance. Instance IDs are unique across regions."""
 REJECTED_STARTS_FOLDER_NAME = "rejected-starts"
-"""The folder for the starts that have failed because of the instance itself, and so say nothing about its zone."""
+"""The folder for the starts that EC2 has refused or undone, and that say nothing about the instance's zone."""
 TIMEOUT_CODE = "timeout"
 EVIDENCE_LIFETIME_SECONDS = 3600.0
 """How long a failed call counts as evidence against a zone. After this time, the call is worth another attempt."""
@@ -57,7 +57,7 @@ def classify_error(error: BaseException) -> str:
     return code if is_server_error or code == INSUFFICIENT_CAPACITY_CODE else ""
 
 
-def _is_rejection_of_instance(error: BaseException) -> bool:
+def _is_lasting_rejection(error: BaseException) -> bool:
     """Return whether EC2 has rejected a request for another reason than its zone, its rate or its caller."""
     if not isinstance(error, ClientError) or is_transient_error(error):
         return False
@@ -73,7 +73,7 @@ def record(instance: str, action: Literal["start", "stop"]) -> Iterator[None]:
     except (ClientError, WaiterError) as error:
         if code := classify_error(error):
             _write_failure(file, PowerFailure(action, code, time.time()))
-        elif action == "start" and _is_rejection_of_instance(error):
+        elif action == "start" and _is_lasting_rejection(error):
             record_rejected_start(instance, get_error_code(error))
         raise
 

@@ -38,6 +38,15 @@ from etcd_resize_cli.diagnosis.situation import Situation
 
 KINDS_THAT_NEED_REPLACEMENT = {"disk", "port", "crash", "out-of-memory", "partition"}
 """The causes that a restart of the instance does not remove. systemd already restarts an etcd that has exited."""
+START_FAILURES_THAT_NEED_REPLACEMENT = {
+    "Client.InstanceInitiatedShutdown",  # The operating system shuts itself down.
+    "Client.InternalError",  # EC2 cannot attach the volume.
+    "IncorrectInstanceState",  # The instance hangs between two states.
+    "InvalidParameterValue",  # The instance has no root volume.
+}
+"""EC2's reasons for a failed start that lie with the instance. Any other, such as a quota or a blocked account, says
+nothing against the member, and may stop a new instance, too."""
+REJECTED_START_REMEDY = "first remove the cause of the failed start (docs/incidents/dead-member.md)"
 RECENT_RESTART_RANGE_SECONDS = (240.0, 3600.0)
 """If a member is down although its instance was restarted within this range of time ago, another restart will not
 help."""
@@ -150,8 +159,10 @@ def check_restartable_members(situation: Situation) -> Iterator[Finding]:
     ]:
         names = tuple(dict.fromkeys(member.name for member in down))
         safe = tuple(name for name in names if not find_obstacle(Restart((name,)), situation))
-        text = ". ".join(map(_describe_failure, down))
-        yield Finding("unhealthy", text, actions=(Restart(safe or names),), members=names)
+        rejections = list(_describe_rejected_starts(down, situation))
+        text = ". ".join((*map(_describe_failure, down), *rejections))
+        remedy = REJECTED_START_REMEDY if rejections else ""
+        yield Finding("unhealthy", text, remedy, (Restart(safe or names),), members=names)
 
 
 def _list_down_members(situation: Situation) -> list[AssessedMember]:
@@ -188,7 +199,8 @@ def _is_restart_futile(member: AssessedMember, situation: Situation) -> bool:
     instance = member.instance
     if instance and instance.is_stopped:
         # The user's permissions may succeed where those of the health function have not, such as for a volume's key.
-        return situation.report.has_quorum and instance.id in situation.rejected_starts
+        reason = situation.rejected_starts.get(instance.id)
+        return situation.report.has_quorum and reason in START_FAILURES_THAT_NEED_REPLACEMENT
 
     min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
     if not instance or instance.seconds_since_restart <= min_seconds:

@@ -297,7 +297,7 @@ AWS_ERROR_ADVICE = (
         "The image needs a larger volume. Deploy with the `VolumeSize` that the message names.",
     ),
     Advice(
-        ("Client error on launch",),
+        ("InvalidKMSKey", "KMS key provided is in an incorrect state", "Client error on launch"),
         "EC2 cannot encrypt the volume. If your account's default key for EBS is your own KMS key, enable"
         " it, and let the stack's service role use it. The same holds for the key of an encrypted image.",
     ),
@@ -316,6 +316,16 @@ AWS_ERROR_ADVICE = (
         ("PendingVerification", "request for accessing resources in this region is being validated"),
         "AWS verifies a new account before its first instance in a region. Wait for AWS's e-mail, which can take"
         " hours, and deploy again.",
+    ),
+    Advice(
+        ("account is currently blocked",),
+        "AWS lets your account start no instance in this region. Ask AWS Support to verify the account, and deploy"
+        " again.",
+    ),
+    Advice(
+        ("VolumeLimitExceeded",),
+        "Your account has reached its quota of EBS storage. Delete unused volumes, or raise the quota: in Service"
+        " Quotas, choose Amazon EBS.",
     ),
     Advice(
         ("AWS::Logs::LogGroup…already exists", "/aws/lambda/…already exists"),

@@ -106,7 +106,7 @@ class InstanceHandler:
             self.delete_instance(instance_id, properties)
             raise Failed(
                 f"Instance {instance_id} failed to stabilize. Current state: shutting-down."
-                " Reason: Client.InternalError: Client error on launch",
+                " Reason: Client.InvalidKMSKey.InvalidState: The KMS key provided is in an incorrect state",
                 physical=instance_id,
             )
         for attribute in PROTECTIONS:

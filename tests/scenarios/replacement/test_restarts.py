@@ -13,6 +13,7 @@ from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.instance_status import FAILED, READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING
+from tests.support.account import simulated_instances
 from tests.support.account.advice import find_advice
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.fake_account import FakeAccount
@@ -360,6 +361,38 @@ def test_refusal_of_that_restart_leads_to_a_replacement_unless_it_concerns_the_u
     status = account.run("etcd-resize status").stdout
     assert (f"has failed: {code}" in " ".join(status.split())) == is_futile
     assert ("replace" in find_advice(status)) == is_futile
+
+
+@pytest.mark.parametrize("code", ["VcpuLimitExceeded", "Blocked", "CodeOfALaterYear"])
+def test_refusal_that_says_nothing_against_the_instance_leads_to_another_restart(code: str) -> None:
+    _, account = stop_instance_after_restart(stop_member)
+    account.run("etcd-resize status")
+    account.responses["start_instances"] = build_error(code)
+    assert account.run("etcd-resize restart etcd-2").exit_status
+
+    status = account.run("etcd-resize status").stdout
+    assert f"has failed: {code}" in " ".join(status.split())
+    assert "replace" not in status
+
+    del account.responses["start_instances"]
+    assert account.run(find_advice(status)).exit_status == 0
+    assert account.run("etcd-resize status").stdout.startswith("etcd is fine")
+
+
+@pytest.mark.parametrize(
+    "code", ["Client.InvalidKMSKey.InvalidState", "Client.VolumeLimitExceeded", "Server.InternalError"]
+)
+def test_undone_start_that_says_nothing_against_the_instance_leads_to_no_replacement(
+    code: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(simulated_instances.FUTILE_START_REASON, "Code", code)
+    world, account = stop_instance_after_restart(stop_member)
+    world.mishaps.add(Mishap.FUTILE_START, get_instance(world, 2))
+    assert account.run("etcd-resize restart etcd-2").exit_status
+
+    status = account.run("etcd-resize status").stdout
+    assert f"has failed: {code}" in " ".join(status.split())
+    assert "replace" not in status
 
 
 def test_status_names_the_lack_of_capacity_if_that_restart_is_refused() -> None:

@@ -118,6 +118,15 @@ def test_expired_credentials_and_missing_role_permissions_have_advice() -> None:
     [
         ("Volume of size 20GB is smaller than snapshot 'snap-0123', expect size >= 30GB", "VolumeSize"),
         ("Current state: shutting-down. Reason: Client.InternalError: Client error on launch", "KMS key"),
+        (
+            "Reason: Client.InvalidKMSKey.InvalidState: The KMS key provided is in an incorrect state",
+            "for EBS",
+        ),
+        ("This account is currently blocked and not recognized as a valid account.", "AWS Support"),
+        (
+            "Current state: shutting-down. Reason: Client.VolumeLimitExceeded: Volume limit exceeded",
+            "EBS storage",
+        ),
         ("Unable to fetch parameters [/my/image] from parameter store for this account.", "ImageId"),
         ("Function not found: arn:aws:lambda:us-east-1:0:function:etcd-etcd-resize", "repair"),
         ("Stack:arn:etcd-Watch-1A2B3C/0 is in DELETE_COMPLETE state and can not be updated.", "repair"),
