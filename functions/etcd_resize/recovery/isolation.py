@@ -5,7 +5,6 @@ No member's data is changed, and a request can be repeated after any interruptio
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
@@ -28,8 +27,6 @@ from etcd_resize.planning.health.comparison import SPLIT_HELP
 
 MAX_WRITE_ATTEMPTS = 5
 """How often the health history is read and written, if health checks keep changing it in between."""
-
-logger = logging.getLogger(__name__)
 
 
 def handle_isolation_request(services: Services, event: Mapping[str, Any], budget: float) -> dict[str, str]:
@@ -128,11 +125,8 @@ def _save_database(
     status = client.wait_until_stopped(member)
     prefix = snapshot_names.format_split_name_prefix(stack.services.clock.time())
     name = snapshot_names.format_name(prefix, status.revision, member.name)
-    upload = client.upload_database(member)
-    uri = stack.services.restore_folder.verify_and_store_snapshot(
-        stack.cluster, name, upload.uris, status.version, upload.md5
-    )
-    logger.info("the database of %s is saved in %s", member.name, uri)
+
+    uri = client.save_database(member, name, status.version)
     _record_divergences(stack, state, [replace(divergence, revision=status.revision, snapshot=uri)])
     return uri
 

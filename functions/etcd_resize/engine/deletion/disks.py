@@ -88,20 +88,13 @@ class DiskSaver:
 
     def _upload_file(self, member: DesiredMember, upload: Upload) -> str:
         """Store the file as a snapshot, and return its URI. Its checksum is wrong if etcd has written meanwhile."""
-        services = self._stack.services
-        now = services.clock.time()
+        now = self._stack.services.clock.time()
         prefix = snapshot_names.format_partial_name_prefix(now)
         if upload.is_split:
             prefix = snapshot_names.format_split_name_prefix(now)
         name = snapshot_names.format_name(prefix, upload.revision, member.name)
 
-        version = self._get_status(member).version
-        parts = self._client.upload_database(member)
-        uri = services.restore_folder.verify_and_store_snapshot(
-            self._stack.cluster, name, parts.uris, version, parts.md5
-        )
-        logger.info("the database of %s is saved in %s", member.name, uri)
-        return uri
+        return self._client.save_database(member, name, self._get_status(member).version)
 
     def _get_status(self, member: DesiredMember) -> InstanceStatus:
         return self._stack.services.proxy.get_instance_statuses([member.identity])[member.identity]

@@ -158,8 +158,9 @@ class _LastWriteSaver:
         retry_until = self._clock.monotonic() + RETRY_SECONDS
         while True:
             for member, status in statuses.items():
+                name = snapshot_names.format_name(prefix, status.revision, member.name)
                 try:
-                    return self._upload_database(member, status, prefix)
+                    return self._client.save_database(member, name, status.version)
                 except (Refused, Retryable) as error:
                     logger.warning("cannot save the database of %s: %s", member.name, error)
                 self._check_time_for_upload()
@@ -167,15 +168,6 @@ class _LastWriteSaver:
             if self._clock.monotonic() >= retry_until:
                 raise Refused("no member can upload its database", "")
             self._clock.sleep(RETRY_INTERVAL_SECONDS)
-
-    def _upload_database(self, member: DesiredMember, status: InstanceStatus, prefix: str) -> str:
-        name = snapshot_names.format_name(prefix, status.revision, member.name)
-        parts = self._client.upload_database(member)
-        uri = self._services.restore_folder.verify_and_store_snapshot(
-            self._stack.cluster, name, parts.uris, status.version, parts.md5
-        )
-        logger.info("snapshot from %s: %s", member.name, uri)
-        return uri
 
     def _store_record(self, record: DeletionStop) -> None:
         write = partial(self._stack.lock.write_state, replace(self._stack.state, deletion_stop=record))
