@@ -35,6 +35,7 @@ from tests.support.fakes.recovery.simulated_recovery import (
 )
 
 DOWNLOAD_ERROR = "curl: (22) The requested URL returned error: 403"
+KEY = "arn:aws:kms:us-east-1:123456789012:key/1234abcd-12ab-34cd-56ef-1234567890ab"
 
 
 def restore(world: SimulatedStack) -> LostMembers:
@@ -322,3 +323,23 @@ def test_update_that_hangs_blocks_neither_a_repair_nor_the_restore_of_a_cluster_
         begin_update_without_new_settings(world)
         recover(world)
         assert world.state.recovery.number == 1
+
+
+@pytest.mark.parametrize(("key", "skips_md5"), [("off", False), (KEY, True)])
+def test_stopped_member_computes_an_md5_only_if_s3_can_confirm_it(
+    monkeypatch: pytest.MonkeyPatch, key: str, *, skips_md5: bool
+) -> None:
+    world = create_stack(3, SnapshotKeyArn=key)
+    commands: list[str] = []
+    send_command = SimulatedStack.send_command
+
+    def record_and_send(self: SimulatedStack, identity: Identity, text: str) -> None:
+        commands.append(text)
+        send_command(self, identity, text)
+
+    monkeypatch.setattr(SimulatedStack, "send_command", record_and_send)
+    restore(world)
+
+    uploads = [text for text in commands if "SEND=" in text]
+    assert uploads
+    assert all(("NO_MD5" in text.splitlines()) == skips_md5 for text in uploads)

@@ -28,11 +28,14 @@ def _write_database(instance: FakeInstance) -> None:
     instance.stub_command("curl", "cat >>uploaded")
 
 
-def upload_database(instance: FakeInstance, part_bytes: int = 10**9) -> tuple[UploadResult, bytes]:
+def upload_database(
+    instance: FakeInstance, part_bytes: int = 10**9, *, needs_md5: bool = True
+) -> tuple[UploadResult, bytes]:
     """Run the command, and return its result and the uploaded bytes."""
     (instance.folder / "uploaded").write_bytes(b"")
     urls = [f"{BUCKET_URL}etcd/restore/{part}" for part in range(3)]
-    instance.run("sh", "./agent.sh", stdin=build_database_upload_command("name", part_bytes, urls))
+    command = build_database_upload_command("name", part_bytes, urls, needs_md5=needs_md5)
+    instance.run("sh", "./agent.sh", stdin=command)
     result = fetch_status().upload
     assert result
     return result, (instance.folder / "uploaded").read_bytes()
@@ -54,10 +57,18 @@ def test_upload_works_on_a_system_that_forbids_md5(instance: FakeInstance) -> No
     assert upload_database(instance) == (UploadResult("name", 0, 1), SNAPSHOT)
 
 
-@pytest.mark.parametrize("program", ["tee", "openssl", "curl"])
-def test_read_error_fails_the_upload(instance: FakeInstance, program: str) -> None:
+def test_md5_is_not_computed_unless_it_is_needed(instance: FakeInstance) -> None:
+    upload_database(instance)
+    assert upload_database(instance, needs_md5=False) == (UploadResult("name", 0, 1), SNAPSHOT)
+
+
+@pytest.mark.parametrize(
+    ("program", "needs_md5"), [("tee", True), ("openssl", True), ("openssl", False), ("curl", True)]
+)
+def test_read_error_fails_the_upload(instance: FakeInstance, program: str, *, needs_md5: bool) -> None:
     instance.stub_command(program, "cat >/dev/null; echo Input/output error >&2; exit 1")
-    assert upload_database(instance)[0] == UploadResult("name", 0, 0, "Input/output error")
+    result, _ = upload_database(instance, needs_md5=needs_md5)
+    assert result == UploadResult("name", 0, 0, "Input/output error")
 
 
 def test_database_that_changes_during_the_upload_matches_neither_digest(instance: FakeInstance) -> None:

@@ -2,7 +2,7 @@
 # Upload etcd's database as a snapshot, in one part for each URL. Without URLs, only read its revision.
 #
 # The status reports "NAME REVISION PARTS", or "NAME REVISION 0 PROBLEM". After an upload in one part, it also has the
-# line "sent-md5 MD5". Nothing is written to the disk.
+# line "sent-md5 MD5". That value is empty if the command has the line NO_MD5. Nothing is written to the disk.
 . ./lib/common.sh
 . ./lib/database.sh
 . ./lib/transfer.sh
@@ -20,6 +20,12 @@ print_md5() {
 # One read feeds both digests, so an object with this MD5 ends with the right SHA-256. The upload reads the file again,
 # so neither digest matches if the file changes meanwhile. The shell has no pipefail, so files record the successes.
 hash_database() {
+    if grep -qsx NO_MD5 "$work_dir/command"; then
+        : >"$work_dir/md5"
+        openssl dgst -sha256 -binary <"$DATABASE_FILE" >"$work_dir/sha256"
+        return
+    fi
+
     {
         { tee /dev/fd/3 <"$DATABASE_FILE" && touch "$work_dir/read"; } |
             openssl dgst -sha256 -binary >"$work_dir/sha256" && cat "$work_dir/sha256" && touch "$work_dir/hashed"
