@@ -74,6 +74,8 @@ def is_description_outdated(status: str, updated_at: datetime | None, events: It
         return False
     if status != newest["ResourceStatus"]:
         return True
+    if status == StackStatus.CREATE_COMPLETE:  # No update precedes this, so further pages are not read.
+        return False
     for event, earlier in pairwise(chain([newest], remaining)):
         if (
             event["ResourceStatus"] == StackStatus.UPDATE_IN_PROGRESS

@@ -11,6 +11,7 @@ from typing import Any
 
 import boto3
 from botocore.config import Config
+from botocore.exceptions import NoCredentialsError
 
 from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay, request_tokens
 from etcd_resize.aws.bucket import get_conflict_retry_delay
@@ -140,6 +141,18 @@ class Account:
     def with_region(self, region: str) -> Account:
         """Return the same account in another region."""
         return Account(region, self._profile)
+
+    def load_credentials(self) -> None:
+        """Fetch the credentials, or raise the error with which any call would fail.
+
+        Call this before the first concurrent calls. Each of their threads could otherwise ask the user for an MFA code.
+        """
+        _ = self.region
+        with self._session_lock:
+            credentials = self._session.get_credentials()
+        if credentials is None:
+            raise NoCredentialsError
+        credentials.get_frozen_credentials()
 
     def get_seconds_until_credentials_expire(self) -> float | None:
         """Return the remaining lifetime of the credentials, or None if they have no known expiry.

@@ -11,6 +11,8 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
@@ -40,10 +42,32 @@ class Denial(NamedTuple):
     action: str
 
 
-_is_reported: dict[Denial, bool] = {}
-"""The denials of this run of the command, and whether the user has been told about each."""
-_failures: dict[str, str | None] = {}
-"""The error that has ended each skipped step, by the step's purpose. It is None once the user has been told."""
+@dataclass(frozen=True)
+class Log:
+    """The denials and the skipped steps of a run of the command, or of a read in the background."""
+
+    is_reported: dict[Denial, bool] = field(default_factory=dict)
+    """The denials, and whether the user has been told about each."""
+    failures: dict[str, str | None] = field(default_factory=dict)
+    """The error that has ended each skipped step, by the step's purpose. It is None once the user has been told."""
+
+
+_command_log = Log()
+_current_log = ContextVar("current_log", default=_command_log)
+
+
+def record_into(log: Log) -> None:
+    """Keep what the current context records from now on in a separate log. It causes no warning until it is merged."""
+    _current_log.set(log)
+
+
+def merge(log: Log) -> None:
+    """Record the entries of a separate log as if the current context had made its calls."""
+    current = _current_log.get()
+    for denial, is_reported in log.is_reported.copy().items():
+        current.is_reported[denial] = is_reported or current.is_reported.get(denial, False)
+    for purpose, error in log.failures.copy().items():
+        current.failures.setdefault(purpose, error)
 
 
 def register_handlers(events: Any) -> None:
@@ -75,13 +99,13 @@ def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any
     denial = Denial(describe_purpose(action, resource or context.get("s3_arn", "")), action)
     error["Message"] = message
     parsed[RESPONSE_KEY] = denial
-    _is_reported.setdefault(denial, False)
+    _current_log.get().is_reported.setdefault(denial, False)
 
 
 def reset() -> None:
     """Forget the denials of an earlier run of the command in this process."""
-    _is_reported.clear()
-    _failures.clear()
+    _command_log.is_reported.clear()
+    _command_log.failures.clear()
 
 
 class skip_on_error:  # noqa: N801 - It is used like contextlib.suppress.
@@ -114,13 +138,13 @@ def record_failure(purpose: str, error: BaseException) -> None:
     the API.
     """
     if not is_permanent_error(error):
-        _failures.setdefault(purpose, str(error))
+        _current_log.get().failures.setdefault(purpose, str(error))
 
 
 def dismiss(error: BaseException) -> None:
     """Suppress the warnings about the denials that have led to an error, because the caller deals with it."""
     if denial := _get_response(error).get(RESPONSE_KEY):
-        _is_reported[denial] = True
+        _current_log.get().is_reported[denial] = True
     if cause := error.__cause__ or error.__context__:
         dismiss(cause)
 
@@ -151,15 +175,15 @@ def format_denial(error: BaseException) -> str:
 
 def warn_about_skipped_steps() -> None:
     """Print one warning for each step that was skipped after an error or a denial, unless it was reported before."""
-    for purpose, error in sorted(_failures.copy().items()):
+    for purpose, error in sorted(_command_log.failures.copy().items()):
         if error is not None:
-            _failures[purpose] = None
+            _command_log.failures[purpose] = None
             print(f"Skipped: cannot {purpose}, so the result is unknown: {error}", file=sys.stderr)
 
     actions_by_purpose: dict[str, list[str]] = {}
-    for denial, is_reported in sorted(_is_reported.copy().items()):
+    for denial, is_reported in sorted(_command_log.is_reported.copy().items()):
         if not is_reported:
-            _is_reported[denial] = True
+            _command_log.is_reported[denial] = True
             actions_by_purpose.setdefault(denial.purpose, []).append(denial.action)
 
     for purpose, actions in actions_by_purpose.items():

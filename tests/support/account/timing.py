@@ -20,6 +20,7 @@ import pytest
 import etcd_resize_cli
 from etcd_resize_cli.cloud import stack_watcher
 from etcd_resize_cli.cloud.functions import job_logs
+from etcd_resize_cli.cloud.session import background
 from tests.support.fakes.clock import FakeClock
 
 MAX_PAUSE_SECONDS = 150.0
@@ -62,6 +63,7 @@ def run_threads_inline(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ThreadPoolExecutor, "submit", _run_task)
     patch.setattr(stack_watcher, "threading", SimpleNamespace(Thread=_InlineThread))
     patch.setattr(job_logs, "Thread", _InlineThread)
+    patch.setattr(background, "Thread", _InlineThread)
 
 
 class _InlineThread(Thread):

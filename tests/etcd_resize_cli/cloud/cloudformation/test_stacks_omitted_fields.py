@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from etcd_resize_cli.cloud.cloudformation import stack_failures, stacks
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.session.account import Account
@@ -36,13 +37,12 @@ def test_without_resource_types_the_template_tells_whether_the_stack_is_a_cluste
         get_template_summary={},
         get_template={"TemplateBody": "Resources: {Cluster: {Type: Custom::EtcdCluster}}"},
     )
-    stacks.require_cluster_stack(account, STACK)
+    assert stacks.identify_stack(account, STACK).kind == StackKind.OWN_TEMPLATE
     account = build_account(
         get_template_summary={},
         get_template={"TemplateBody": "Resources: {A: {Type: B}} # Custom::EtcdCluster"},
     )
-    with pytest.raises(CommandError, match="is not an etcd cluster"):
-        stacks.require_cluster_stack(account, STACK)
+    assert stacks.identify_stack(account, STACK).kind == StackKind.UNRELATED
 
 
 def test_a_failure_is_found_among_events_without_a_resource() -> None:

@@ -1,0 +1,45 @@
+"""Start reads early, so that their round trips to AWS overlap.
+
+The caller asks for each result at the point where it would otherwise read, so errors and warnings keep their order.
+Nothing is cached. A result is as old as the start of its read, so never start one before a question, a wait or a change
+that it must reflect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextvars import copy_context
+from threading import Thread
+from typing import ParamSpec, TypeVar
+
+from etcd_resize_cli.cloud.session import denials
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+def start_read(read: Callable[_P, _T], *arguments: _P.args, **keywords: _P.kwargs) -> Callable[[], _T]:
+    """Run ``read`` in a thread, and return a function that waits for its result or raises its error.
+
+    ``read`` must neither change nor print anything. If nobody asks for the result, its errors and denials are not
+    reported, and the command does not wait for it.
+    """
+    future = Future[_T]()
+    log = denials.Log()
+
+    def run() -> None:
+        denials.record_into(log)
+        try:
+            future.set_result(read(*arguments, **keywords))
+        except Exception as error:  # noqa: BLE001 - The future raises it again.
+            future.set_exception(error)
+
+    def get_result() -> _T:
+        try:
+            return future.result()
+        finally:
+            denials.merge(log)
+
+    Thread(target=copy_context().run, args=(run,), daemon=True).start()
+    return get_result
