@@ -41,6 +41,7 @@ from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, fet
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.session import denials, outages
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.command_line.global_options import GlobalOptions
@@ -225,10 +226,17 @@ class StackChanger:
             release_template.check_numbers(requested)
 
         options = self.command_line.global_options.format_target() if self.command_line else ""
+        finish_image_check = start_read(
+            image_parameter.require_image_parameter, self.account, stack, requested
+        )
+        finish_settings_check = start_read(
+            changed_settings.check_settings_for_deployed_release, self.account, stack, requested
+        )
         require_reusable_template(self.account, stack, requested, options)
-        image_parameter.require_image_parameter(self.account, stack, requested)
+        finish_image_check()
         self._run_preflight(requested, stack.parameters)
-        changed_settings.check_settings_for_deployed_release(self.account, stack, requested)
+        finish_settings_check()
+
         announce_risks(risks.describe_empty_values(stack.parameters, StackParameters(requested)), wait=False)
         if not is_announced:
             self.announce(risks.describe_risks(stack, requested))
@@ -241,12 +249,13 @@ class StackChanger:
 
     def _announce_replacement(self, stack: Stack, requested: Mapping[str, str]) -> None:
         """Warn of what is lost with the instances that an update replaces. A repair does not wait for the user."""
+        get_instances = start_read(list_instances, self.account, stack)
         state = replacement.try_read_state(self.account, stack)
         instances = []
         if risks.replaces_all_members(stack, requested):
             announce_risks(risks.describe_discovery_risk(stack, requested, state), wait=False)
         with denials.skip_on_error("check the types of the instances", CommandError):
-            instances = list_instances(self.account, stack)
+            instances = get_instances()
         descriptions = risks.describe_type_risk(stack, requested, state, instances)
         if self.command_line:
             self.announce(descriptions)
@@ -622,6 +631,7 @@ class StackChanger:
         A stack that was created only for this preview is deleted too, unless it has other change sets.
         """
         client = self.account.client("cloudformation")
+        get_absent_members = start_read(self._fetch_absent_members, stack, requested) if before else list
         change_entries = paginate(client, "describe_change_set", "Changes", ChangeSetName=change_set)
         changes = [change["ResourceChange"] for change in change_entries]
         client.delete_change_set(ChangeSetName=change_set)
@@ -639,7 +649,7 @@ class StackChanger:
         )
         main_template = release_files.load_template()
         watch_template = release_files.load_template("watch.yaml")
-        absent = self._fetch_absent_members(stack, requested) if before else []
+        absent = get_absent_members()
 
         after = before | requested
         old_key = stack.snapshot_key if before else NO_KEY

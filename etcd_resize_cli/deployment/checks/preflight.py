@@ -28,6 +28,7 @@ from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.s3 import snapshots
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.deployment.checks import kms_keys, quota
 from etcd_resize_cli.deployment.release_template import check_new_stack_settings, get_parameter_defaults
@@ -67,29 +68,28 @@ def run_preflight_checks(
     if not values.has_size:  # CloudFormation refuses this, and names the allowed values
         return
 
-    obstacles = _run_checks(
-        account,
-        name,
-        values,
-        before,
+    start_checks = partial(_start_checks, account, name, values, before)
+    get_obstacles = start_checks(
         _check_instance_type_in_zones,
         _check_dns_conflicts,
         _check_image_is_parameter,
         _check_new_copies_have_key,
         kms_keys.check_new_keys,
     )
-    shortages = _check_account_limits(account, name, values, before, command_line)
+    get_shortages = _start_account_limit_checks(account, name, values, before, command_line)
+    get_headroom_warnings = start_checks(partial(_check_vcpu_headroom, command_line=command_line))
+    get_zone_warnings = start_checks(_check_size_survives_zone_loss)
+    get_notes = start_checks(_check_image_fits_volume)
+
+    obstacles = get_obstacles()
+    shortages = get_shortages()
     if obstacles := obstacles + (shortages if enforce_quota else []):
         raise CommandError("\n".join(obstacles))
 
-    headroom = partial(_check_vcpu_headroom, command_line=command_line)
-    quota_warnings = shortages or _run_checks(account, name, values, before, headroom)
-    for warning in (
-        *quota_warnings,
-        *_run_checks(account, name, values, before, _check_size_survives_zone_loss),
-    ):
+    quota_warnings = shortages or get_headroom_warnings()
+    for warning in (*quota_warnings, *get_zone_warnings()):
         echo(f"Warning: {warning}")
-    for note in _run_checks(account, name, values, before, _check_image_fits_volume):
+    for note in get_notes():
         echo(note)
 
 
@@ -114,23 +114,36 @@ def collect_preflight_warnings(account: Account, name: str, requested: Mapping[s
     if not values.has_size:
         return []
 
-    headroom = partial(_check_vcpu_headroom, command_line=None)
-    messages = _check_account_limits(account, name, values, before, None)
-    messages = messages or _run_checks(account, name, values, before, headroom)
-    messages += _run_checks(account, name, values, before, _check_image_fits_volume, *network_checks)
+    start_checks = partial(_start_checks, account, name, values, before)
+    get_shortages = _start_account_limit_checks(account, name, values, before, None)
+    get_headroom_warnings = start_checks(partial(_check_vcpu_headroom, command_line=None))
+    get_other_warnings = start_checks(_check_image_fits_volume, *network_checks)
+
+    messages = (get_shortages() or get_headroom_warnings()) + get_other_warnings()
     return [f"Warning: {message}" for message in messages]
 
 
-def _run_checks(
+def _start_checks(
     account: Account, name: str, values: StackParameters, before: StackParameters, *checks: PreflightCheck
-) -> list[str]:
-    """Run the checks and return the messages of their problems. Skip a check whose AWS call fails."""
-    messages: list[str] = []
-    for run_check in checks:
+) -> Callable[[], list[str]]:
+    """Start the checks together, and return a function that waits for the messages of their problems.
+
+    A check whose AWS call fails is skipped, and that function warns of it.
+    """
+
+    def run_check(check: PreflightCheck) -> list[str]:
+        messages: list[str] = []
         with denials.skip_on_error("check the account, the image or the network in advance"):
-            messages += map(str, run_check(account, name, values, before))
-    denials.warn_about_skipped_steps()
-    return messages
+            messages += map(str, check(account, name, values, before))
+        return messages
+
+    def collect_messages() -> list[str]:
+        messages = [message for get_messages in reads for message in get_messages()]
+        denials.warn_about_skipped_steps()
+        return messages
+
+    reads = [start_read(run_check, check) for check in checks]
+    return collect_messages
 
 
 def _check_new_copies_have_key(
@@ -145,21 +158,21 @@ def _has_any_parameter_changed(values: StackParameters, before: StackParameters,
     return any(values[name] != before.get(name) for name in names)
 
 
-def _check_account_limits(
+def _start_account_limit_checks(
     account: Account,
     name: str,
     values: StackParameters,
     before: StackParameters,
     command_line: CommandLine | None,
-) -> list[str]:
-    """Return the problems with the account's plan, or else those with its vCPU quota.
+) -> Callable[[], list[str]]:
+    """Return a function that waits for the problems with the account's plan, or else for those with its vCPU quota.
 
     The plan comes first, because a higher quota does not help with an instance type that the plan excludes.
     """
-    for check in (_check_account_plan, _check_vcpu_quota):
-        if messages := _run_checks(account, name, values, before, partial(check, command_line=command_line)):
-            return messages
-    return []
+    start_checks = partial(_start_checks, account, name, values, before)
+    get_plan_problems = start_checks(partial(_check_account_plan, command_line=command_line))
+    get_quota_problems = start_checks(partial(_check_vcpu_quota, command_line=command_line))
+    return lambda: get_plan_problems() or get_quota_problems()
 
 
 def _check_account_plan(

@@ -19,6 +19,7 @@ from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.cloud.network.networks import list_zones_offering_instance_type
 from etcd_resize_cli.cloud.session import account_plan
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.deployment.messages import change_set_summary
 from etcd_resize_cli.stack_parameters import StackParameters
@@ -110,15 +111,16 @@ def read_vcpu_quota_usage(account: Account, stack_name: str, demand: Demand) -> 
     if not STANDARD_FAMILY_PATTERN.match(demand.instance_type):
         return None
 
+    ec2 = account.client("ec2")
+    get_instances = start_read(find_instances, ec2, {"instance-state-name": ["pending", "running"]})
     response = account.client("service-quotas").get_service_quota(ServiceCode="ec2", QuotaCode=QUOTA_CODE)
     if (quota := response.get("Quota", {}).get("Value")) is None:
         return None
 
-    ec2 = account.client("ec2")
     # Stopped instances use no quota. Spot instances and dedicated hosts have quotas of their own.
     running = [
         instance
-        for instance in find_instances(ec2, {"instance-state-name": ["pending", "running"]})
+        for instance in get_instances()
         if STANDARD_FAMILY_PATTERN.match(instance["InstanceType"])
         and "InstanceLifecycle" not in instance
         and instance.get("Placement", {}).get("Tenancy") != "host"
