@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import ProxyGateway
+from etcd_resize.instance.firewalls import find_firewall
 from etcd_resize.model.aws.console import shows_denied_download
 from etcd_resize.model.aws.denials import build_denial
 from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, Member, format_hex_id
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
-from etcd_resize.planning import resize
+from etcd_resize.planning import resize, silence
 from etcd_resize.planning.health.causes import explain_learner, find_causes
 from etcd_resize.planning.health.evidence import collect_evidence
 from etcd_resize.planning.health.links import build_peer_links, map_metrics_to_hosts
@@ -129,9 +130,12 @@ class ResizeObserver:
         """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""
         self._unhealthy_since: dict[int, float] = {}
         """When each unhealthy voter was first seen unhealthy in a cluster with a quorum, by member ID."""
-        self._announced_shutdowns: set[Identity] = set()
-        """The instances whose last response has reported a pending shutdown."""
+        self.last_answers = silence.track_agent_answers(stack.state.lock.last_answers, statuses)
+        """What each polled instance has last reported during this event, by address."""
+        self._firewall = find_firewall(stack.settings.base_user_data)
         self._last_view: ClusterView | None = None
+        self._is_cluster_silent = False
+        """Whether no member has responded to the last observation, although the cluster has started."""
         self._diagnosis = LearnerDiagnosis(stack, gateway)
 
     def observe(self) -> ObservedState:
@@ -171,14 +175,14 @@ class ResizeObserver:
             if is_poll_due and view is None
             else [identity for identity in pending if identity not in self._pending_members]
         )
-        self._statuses |= self._services.proxy.get_instance_statuses(unpolled)
-        self._track_announced_shutdowns()
+        self._record_statuses(self._services.proxy.get_instance_statuses(unpolled))
         self._pending_members = pending
         if is_poll_due:
             self._statuses_polled_at = now
 
         if view:
             self._last_view = view
+            self.last_answers = silence.track_serving_members(self.last_answers, view)
             self._unhealthy_since = resize.track_unhealthy_voters(self._unhealthy_since, view, now)
         unhealthy_seconds = {member_id: now - since for member_id, since in self._unhealthy_since.items()}
         return ObservedState(
@@ -186,16 +190,13 @@ class ResizeObserver:
             self._statuses,
             unhealthy_seconds=unhealthy_seconds,
             learner_causes=causes,
-            announced_shutdowns=frozenset(self._announced_shutdowns),
+            last_answers=self.last_answers,
+            firewall=self._firewall,
         )
 
-    def _track_announced_shutdowns(self) -> None:
-        """Remember which instances have reported a pending shutdown, until they report otherwise."""
-        for identity, status in self._statuses.items():
-            if status.pending_shutdown:
-                self._announced_shutdowns.add(identity)
-            elif status.is_known:
-                self._announced_shutdowns.discard(identity)
+    def _record_statuses(self, statuses: Mapping[Identity, InstanceStatus]) -> None:
+        self._statuses |= statuses
+        self.last_answers = silence.track_agent_answers(self.last_answers, statuses)
 
     def _read_view_and_verify_cluster_id(self, identities: Iterable[Identity]) -> ClusterView | None:
         """Return the current view of the cluster, or None if the cluster has not started yet.
@@ -210,9 +211,11 @@ class ResizeObserver:
             raise
         except Retryable:
             if state.cluster_id or self._stack.settings.endpoints:
+                self._is_cluster_silent = True
                 raise
             return None
-        self._statuses |= statuses
+        self._is_cluster_silent = False
+        self._record_statuses(statuses)
 
         if not state.cluster_id:
             check_is_current_cluster(state, view)
@@ -227,47 +230,78 @@ class ResizeObserver:
 
     def explain_timeout(self, timeout: Problem) -> Problem:
         """Add what the instances know to the problem of a resize that has timed out."""
-        console_hint = self._format_console_output_hint()
-        text = timeout.text + self._format_causes_of_unhealthy_voters() + console_hint
-        if shows_denied_download(console_hint):
-            return build_denial(f"{DENIED_DOWNLOAD_TEXT}: {text}", "")
-        return replace(timeout, text=text)
+        statuses = self._poll_unhealthy_voters()
+        problem = self._add_silent_voters(timeout, statuses)
 
-    def _format_causes_of_unhealthy_voters(self) -> str:
-        """Ask the agents of the unhealthy voters for the cause, which a rollback deletes with a new instance."""
-        view = self._last_view
-        hosts = (
-            {host for voter in view.voters if not voter.health.serving for host in voter.hosts}
-            if view
-            else ()
-        )
+        silent = self._find_silent_member()
+        console_hint = self._format_console_output_hint(silent) if silent else ""
+        text = problem.text + self._format_causes(statuses) + console_hint
+
+        # An instance that has answered has got its UserData, so the denied download is another one.
+        if (
+            silent
+            and silent.identity.address not in self.last_answers
+            and shows_denied_download(console_hint)
+        ):
+            return build_denial(f"{DENIED_DOWNLOAD_TEXT}: {text}", "")
+        return replace(problem, text=text)
+
+    def _poll_unhealthy_voters(self) -> dict[Identity, InstanceStatus]:
+        """Ask the agents of the unhealthy voters for the cause, which a rollback deletes with a new instance.
+
+        If no member responds, the last view is outdated, and the instances that have answered this event are asked.
+        """
+        voters = self._last_view.voters if self._last_view else ()
+        hosts = {host for voter in voters if not voter.health.serving for host in voter.hosts}
+        if self._is_cluster_silent:
+            hosts |= self.last_answers.keys()
         identities = [
             desired.identity for desired in self._desired_members if desired.identity.address in hosts
         ]
 
         try:
-            statuses = self._services.proxy.get_instance_statuses(identities)
+            return self._services.proxy.get_instance_statuses(identities)
         except (Refused, Retryable) as error:
             logger.warning("cannot examine the unhealthy members: %s", error)
-            return ""
+            return {}
 
-        members = [collect_evidence(identity, view, statuses, {}, HealthHistory()) for identity in identities]
+    def _add_silent_voters(self, timeout: Problem, statuses: Mapping[Identity, InstanceStatus]) -> Problem:
+        """Add the voters that have fallen silent during this event. The plan names only members without a vote."""
+        answers = {
+            identity.name: self.last_answers[identity.address]
+            for identity, status in statuses.items()
+            if status.state == UNREACHABLE and identity.address in self.last_answers
+        }
+        if not answers:
+            return timeout
+
+        descriptions = [silence.describe_silence(name, answer) for name, answer in answers.items()]
+        advice = silence.advise_on_silence(answers.values(), self._firewall)
+        return replace(
+            timeout,
+            text="; ".join([timeout.text, *descriptions]),
+            remedy=silence.join_remedies(advice, timeout.remedy),
+        )
+
+    def _format_causes(self, statuses: Mapping[Identity, InstanceStatus]) -> str:
+        """Describe the causes that these statuses of unhealthy voters show, for use in an error message."""
+        view = None if self._is_cluster_silent else self._last_view
+        members = [collect_evidence(identity, view, statuses, {}, HealthHistory()) for identity in statuses]
         causes = (cause for cause in find_causes(members, None) if cause.kind != "unknown")
         return "".join(f"; on {cause.member}, {cause.text}" for cause in causes)
 
-    def _format_console_output_hint(self) -> str:
+    def _find_silent_member(self) -> DesiredMember | None:
+        """Return the first desired member whose instance has not responded to its last poll."""
+        for desired in self._desired_members:
+            if self._statuses.get(desired.identity, InstanceStatus("")).state == UNREACHABLE:
+                return desired
+        return None
+
+    def _format_console_output_hint(self, silent: DesiredMember) -> str:
         """Quote the most telling line of an unreachable instance's EC2 console, for use in an error message.
 
         The console is the only place that can show why the instance does not respond. The result is empty if there
-        is no such instance or line.
+        is no such line.
         """
-        unreachable_members = [
-            desired
-            for desired in self._desired_members
-            if self._statuses.get(desired.identity, InstanceStatus("")).state == UNREACHABLE
-        ]
-        lines = [
-            (desired.name, self._services.instances.read_console_line(desired.instance))
-            for desired in unreachable_members[:1]
-        ]
-        return "".join(f"; the console of {name} shows: {line}" for name, line in lines if line)
+        line = self._services.instances.read_console_line(silent.instance)
+        return f"; the console of {silent.name} shows: {line}" if line else ""

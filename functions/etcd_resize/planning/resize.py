@@ -18,6 +18,7 @@ from etcd_resize.model.instance_status import (
     UNFIT_MESSAGE_PREFIX,
     UNREACHABLE,
     InstanceStatus,
+    LastAnswer,
 )
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
@@ -70,6 +71,15 @@ from etcd_resize.planning.rules import (
     plan_wait_if_unhealthy,
     plan_wait_until_safe,
 )
+from etcd_resize.planning.silence import (
+    FAILED_RESTORE_REMEDY,
+    PENDING_SHUTDOWN_REMEDY,
+    UNEXPLAINED_SILENCE_REMEDY,
+    advise_on_firewall,
+    advise_on_silence,
+    describe_silence,
+    join_remedies,
+)
 
 DEAD_MEMBER_SECONDS = 10.0
 """If a departing member stays unhealthy for this long, it is removed before the new members join.
@@ -91,9 +101,6 @@ REBOOT_DURATION_SECONDS = 180.0
 """How long a new instance is expected to need at most from the start of a reboot until it is ready again."""
 MAX_OPTIONAL_WAIT_SECONDS = 600.0
 """How long an operation that must not fail may wait for reboots. It needs the rest of its time for the joins."""
-PENDING_SHUTDOWN_REMEDY = (
-    "let BaseUserData reboot at once or not at all, and never power off, or increase TimeoutSeconds"
-)
 
 
 @dataclass(frozen=True)
@@ -170,12 +177,19 @@ class ObservedState:
     again when the plan has to wait for something else in between."""
     learner_causes: Mapping[int, Problem] = field(default_factory=dict)
     """What has been found to hold up a learner, by its member ID. It only explains a wait, and decides nothing."""
-    announced_shutdowns: frozenset[Identity] = frozenset()
-    """The new instances whose last response has reported a pending shutdown. This explains why they are silent."""
+    last_answers: Mapping[str, LastAnswer] = field(default_factory=dict)
+    """What each polled instance has last reported during this event, by address."""
+    firewall: str = ""
+    """The firewall that ``BaseUserData`` mentions, if any. It only explains a wait."""
 
     def get_instance_status(self, desired: DesiredMember) -> InstanceStatus:
         """Return the status of a member's instance. An instance that was not polled counts as unreachable."""
         return self.instances.get(desired.identity, InstanceStatus())
+
+    def get_answer_before_silence(self, desired: DesiredMember) -> LastAnswer | None:
+        """Return the last answer of an instance that has fallen silent, or None if it answers or never has."""
+        is_silent = self.get_instance_status(desired).state == UNREACHABLE
+        return self.last_answers.get(desired.identity.address) if is_silent else None
 
 
 def track_unhealthy_voters(since: Mapping[int, float], view: ClusterView, now: float) -> dict[int, float]:
@@ -416,30 +430,33 @@ def _can_afford_to_wait_for_reboot(target: DesiredState, progress: Progress, sta
 
 def _explain_unready_member(observed: ObservedState, desired: DesiredMember) -> str:
     """Return why a new member cannot join yet."""
-    status = observed.get_instance_status(desired)
-    reason = f"{desired.name} {status.not_ready_reason}"
-    if status.state == UNREACHABLE and desired.identity in observed.announced_shutdowns:
-        return f"{reason}, and last reported a pending reboot or shutdown"
-    return reason
+    if answer := observed.get_answer_before_silence(desired):
+        return describe_silence(desired.name, answer)
+    return f"{desired.name} {observed.get_instance_status(desired).not_ready_reason}"
 
 
 def _choose_remedy_for_unready_members(
     target: DesiredState, observed: ObservedState, unready: Sequence[DesiredMember]
 ) -> str:
     """Return what the user should do if these members do not become ready in time."""
-    if any(
-        observed.get_instance_status(desired).pending_shutdown
-        or desired.identity in observed.announced_shutdowns
-        for desired in unready
-    ):
+    if any(observed.get_instance_status(desired).pending_shutdown for desired in unready):
         return PENDING_SHUTDOWN_REMEDY
 
     silent = [desired for desired in unready if observed.get_instance_status(desired).state == UNREACHABLE]
+    if not silent:
+        return "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
+
+    if answers := list(filter(None, map(observed.get_answer_before_silence, silent))):
+        is_old = target.rollback or target.is_recovering  # These instances stay, so status can examine them.
+        fallback = CHECK_STATUS_REMEDY if is_old else UNEXPLAINED_SILENCE_REMEDY
+        return advise_on_silence(answers, observed.firewall) or fallback
+
+    remedy = "check that the image boots and fits Dialect, and that no network ACL blocks port 2378"
     if any(desired in target.managed_members for desired in silent):
-        return CHECK_STATUS_REMEDY  # This instance has answered before, so its image does boot.
-    if silent:
-        return "check that the image boots and fits Dialect, and that no network ACL blocks port 2378"
-    return "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
+        remedy = CHECK_STATUS_REMEDY  # This instance has answered an earlier event, so its image does boot.
+    elif observed.last_answers:  # Another instance has booted from the same image.
+        remedy = "check that the instance runs and reaches S3, and that no network ACL blocks port 2378"
+    return join_remedies(advise_on_firewall(observed.firewall), remedy)
 
 
 def _plan_early_join_commands(
@@ -484,9 +501,7 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
     if command in progress.accepted_commands:
         status = observed.get_instance_status(first)
         if status.last_message.startswith(RESTORE_FAILED_PREFIX):
-            return (
-                Refuse(f"{first.identity.name} {status.last_message}", "check VolumeSize and the snapshot"),
-            )
+            return (Refuse(f"{first.identity.name} {status.last_message}", FAILED_RESTORE_REMEDY),)
 
         exits = 0 if target.is_recovered else _count_failed_starts(status)
         if exits >= MAX_ETCD_EXITS:
@@ -499,6 +514,7 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
         remedy = CHECK_OPTIONS_REMEDY
         if is_first_member_at_work(status):
             remedy = f"{SLOW_START_REMEDY}, or increase TimeoutSeconds. With little data, {remedy}"
+            remedy = join_remedies(remedy, advise_on_firewall(observed.firewall))
 
         # The pauses must grow, because each poll takes processor time from an instance that restores a snapshot.
         return (
@@ -597,10 +613,10 @@ def _plan_add_learner(
     is_overdue = progress.waited_for == "unreachable" and progress.waited >= LEARNER_START_TIMEOUT_SECONDS
     if status.joined and is_overdue:
         return (command,)  # The member was removed externally, but still has its data.
-    return (_plan_wait_for_contact(name, status, progress),)
+    return (_plan_wait_for_contact(name, status, progress, observed.firewall),)
 
 
-def _plan_wait_for_contact(name: str, status: InstanceStatus, progress: Progress) -> Wait:
+def _plan_wait_for_contact(name: str, status: InstanceStatus, progress: Progress, firewall: str) -> Wait:
     """Wait for the etcd of a new instance to reach the members. Only an exit or a long wait suggests a problem."""
     cause = explain_missing_contact(name, status)
     is_overdue = progress.waited_for == "unreachable" and progress.waited >= USUAL_CONTACT_SECONDS
@@ -609,7 +625,9 @@ def _plan_wait_for_contact(name: str, status: InstanceStatus, progress: Progress
     suggests_problem = status.may_have_failed_start or is_overdue
     if cause.kind == "join" and not suggests_problem:
         reason = f"{name} has not contacted the other members yet"
-    return Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=cause.remedy)
+
+    remedy = join_remedies(advise_on_firewall(firewall) if cause.kind == "join" else "", cause.remedy)
+    return Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=remedy)
 
 
 def _plan_promotion(
@@ -633,11 +651,7 @@ def _plan_promotion(
     cause = observed.learner_causes.get(learner.id)
     step = _plan_step_for_unready_learner(learner, desired, status, progress)
     if isinstance(step, Wait) and step.cause in {"data", "not serving"}:
-        if cause:
-            step = replace(
-                step, reason=f"{desired.name} has not caught up: {cause.text}", remedy=cause.remedy
-            )
-        return (*protection, step)
+        return (*protection, _explain_wait_for_learner(step, observed, desired, cause))
     if step:
         return (step,)
 
@@ -645,6 +659,25 @@ def _plan_promotion(
         *protection,
         _delay_promotion_if_v2_api_may_crash_learner(view, learner, progress) or Promote(learner, cause),
     )
+
+
+def _explain_wait_for_learner(
+    wait: Wait, observed: ObservedState, desired: DesiredMember, cause: Problem | None
+) -> Wait:
+    """Return the wait for a learner that does not serve, with all that is known about the reason."""
+    if answer := observed.get_answer_before_silence(desired):
+        reason = describe_silence(desired.name, answer)
+        remedy = advise_on_silence([answer], observed.firewall)
+        if cause and cause.text != answer.report:
+            reason = f"{reason}, and had not caught up: {cause.text}"
+            remedy = join_remedies(cause.remedy, remedy)
+        return replace(wait, reason=reason, remedy=remedy or UNEXPLAINED_SILENCE_REMEDY)
+
+    firewall_remedy = advise_on_firewall(observed.firewall)
+    if cause:
+        remedy = join_remedies(firewall_remedy if cause.kind == "partition" else "", cause.remedy)
+        return replace(wait, reason=f"{desired.name} has not caught up: {cause.text}", remedy=remedy)
+    return replace(wait, remedy=join_remedies(wait.remedy, firewall_remedy))
 
 
 def _delay_promotion_if_v2_api_may_crash_learner(

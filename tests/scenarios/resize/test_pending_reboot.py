@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.model.instance_status import parse_unready_members
-from etcd_resize.planning.resize import PENDING_SHUTDOWN_REMEDY
+from etcd_resize.planning.silence import PENDING_SHUTDOWN_REMEDY
 from tests.support.fakes.recovery.recovery_stacks import (
     create_damaged_stack,
     get_member_machine,

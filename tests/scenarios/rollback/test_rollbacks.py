@@ -217,7 +217,7 @@ def test_only_one_instance_bootstraps_the_cluster(monkeypatch: pytest.MonkeyPatc
         raise Retryable(f"cannot configure {identity.name}: no answer in time")
 
     monkeypatch.setattr(world, "send_command", lose_instance_and_time_out)
-    with pytest.raises(Refused, match=r"^etcd-1 does not answer yet"):
+    with pytest.raises(Refused, match=r"^etcd-1 had answered, but has fallen silent"):
         world.send_cluster_event([first], "create", "Create")
     monkeypatch.undo()
     with pytest.raises(Refused, match=rf"^{first} may have started this cluster already"):
