@@ -8,7 +8,6 @@ from etcd_resize.aws import find_instances
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.model.instance_status import parse_unready_members
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
@@ -18,16 +17,15 @@ OPERATIONS = {StackStatus.CREATE_IN_PROGRESS: "creation", StackStatus.UPDATE_IN_
 """The operations that wait for new instances, by the status of the stack."""
 
 
-def explain_wait(account: Account, stack: Stack, reason: str) -> list[str]:
-    """Return the lines about the instances that hold up the stack's operation, which waits for this ``reason``.
+def explain_wait(account: Account, stack: Stack, unready: Sequence[str]) -> list[str]:
+    """Return the lines about the instances that hold up the stack's operation while it waits.
 
-    These are the instances that the provider function has logged as not ready, and the new instances that are not
-    running.
+    These are the instances of the members that the provider function has logged as ``unready``, and the new instances
+    that are not running.
     """
-    if not reason or stack.status not in OPERATIONS:
+    if stack.status not in OPERATIONS:
         return []
 
-    unready = parse_unready_members(reason)
     with denials.skip_on_error("look up the awaited instances", warn_if_denied=False):
         awaited = [
             instance

@@ -5,6 +5,7 @@ The steps come from the log of the provider function, which ``resize`` prints, t
 
 from __future__ import annotations
 
+import json
 import re
 import sys
 import time
@@ -20,7 +21,12 @@ from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.model.membership import strip_member_ids
-from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, parse_first_step_from_log_line
+from etcd_resize.model.plan import (
+    PLAN_LOG_PREFIX,
+    UNREADY_LOG_PREFIX,
+    WAIT_LOG_PREFIX,
+    parse_first_step_from_log_line,
+)
 from etcd_resize_cli.cloud.cloudformation.events import StackEvent, is_operation_start
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.function_logs import (
@@ -41,13 +47,23 @@ _MEASUREMENT_PATTERN = re.compile(r"(?<![\w.:/-])[0-9][0-9.,]*")
 
 @dataclass(frozen=True)
 class CurrentStep:
-    """What a stack operation is doing. ``status --json`` prints these fields."""
+    """What a stack operation is doing."""
 
     step: str
     waiting_for: str
     """Why the step has not ended, or an empty string if it is not known to wait."""
     seconds: int
     """How long ago the step began."""
+    unready_members: tuple[str, ...] = ()
+    """The members whose instances must become ready within ``TimeoutSeconds``."""
+
+    def build_document(self) -> dict[str, object]:
+        """Return the fields that ``status --json`` prints."""
+        return {"step": self.step, "waiting_for": self.waiting_for, "seconds": self.seconds}
+
+    def explain_wait(self, account: Account, stack: Stack) -> list[str]:
+        """Return the lines about the instances that hold this step up. There are none unless it waits."""
+        return explain_wait(account, stack, self.unready_members) if self.waiting_for else []
 
     def __str__(self) -> str:
         if not self.waiting_for:
@@ -81,7 +97,7 @@ class ProgressPrinter:
             print(format_progress_line(datetime.now(UTC), f"waiting: {step.waiting_for}"), file=sys.stderr)
             self._last_wait_reason = step.waiting_for
 
-        explanation = explain_wait(self._account, stack, step.waiting_for) if step else []
+        explanation = step.explain_wait(self._account, stack) if step else []
         for line in explanation:
             if line not in self._last_explanation:
                 print(format_progress_line(datetime.now(UTC), line), file=sys.stderr)
@@ -142,9 +158,11 @@ def find_logged_step(lines: Iterable[Mapping[str, Any]], now: float) -> CurrentS
         elif message.startswith(WAIT_LOG_PREFIX):
             reason = strip_member_ids(message.removeprefix(WAIT_LOG_PREFIX))
             # If no member responds, the function waits without a plan.
-            current = replace(
-                current if current and current.step else CurrentStep(WAIT_STEP, "", age), waiting_for=reason
-            )
+            waiting = current if current and current.step else CurrentStep(WAIT_STEP, "", age)
+            current = replace(waiting, waiting_for=reason, unready_members=())
+        elif current and message.startswith(UNREADY_LOG_PREFIX):
+            names = json.loads(message.removeprefix(UNREADY_LOG_PREFIX))
+            current = replace(current, unready_members=tuple(names))
 
     return current if current and current.step else None
 

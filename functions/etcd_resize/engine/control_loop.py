@@ -7,6 +7,7 @@ restart or pause the same member again and again, or after its deadline.
 
 from __future__ import annotations
 
+import json
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
@@ -20,6 +21,7 @@ from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
     PLAN_LOG_PREFIX,
+    UNREADY_LOG_PREFIX,
     WAIT_LOG_PREFIX,
     Clock,
     Defragment,
@@ -272,6 +274,7 @@ class ControlLoop:
         if now - self._wait_logged_at >= WAIT_LOG_INTERVAL_SECONDS:
             self._wait_logged_at = now
             logger.info("%s%s", WAIT_LOG_PREFIX, wait.reason)
+            _log_unready_members(wait)
         seconds = _compute_poll_interval(wait, now - self._waiting_since)
         self._sleep_within_deadline(wait.reason, seconds, wait.remedy, error)
 
@@ -307,6 +310,13 @@ class ControlLoop:
         if str(plan) != self._last_logged_plan:
             self._last_logged_plan = str(plan)
             logger.info("%s%s", PLAN_LOG_PREFIX, plan)
+            if plan.steps:
+                _log_unready_members(plan.steps[0])
+
+
+def _log_unready_members(step: Step) -> None:
+    if isinstance(step, Wait) and step.unready_members:
+        logger.info("%s%s", UNREADY_LOG_PREFIX, json.dumps(step.unready_members))
 
 
 def _compute_poll_interval(wait: Wait, seconds_waited: float) -> float:

@@ -85,6 +85,8 @@ class Wait(Step):
     """Whether the wait outlasts its timeout while a member is still starting."""
     member_id: int = 0
     """The member that is awaited, if the timeout also restarts for each member."""
+    unready_members: tuple[str, ...] = ()
+    """The names of the members whose instances must become ready, if ``TimeoutSeconds`` limits the wait."""
     text = "wait: {reason}"
 
 
@@ -318,6 +320,8 @@ _DONE_TEXT = "done"
 """The text that stands for the steps of a plan that has none left."""
 WAIT_LOG_PREFIX = "waiting: "
 """The function repeats the reason for a wait in its log, also if the wait is the retry of a step."""
+UNREADY_LOG_PREFIX = "unready members: "
+"""The function logs the ``unready_members`` of a wait as a JSON array, after each line that gives its reason."""
 DIAGNOSIS_LOG_PREFIX = "diagnosis: "
 """The function logs what holds up a learner. If the update is cancelled, only the log keeps that."""
 _FIRST_STEP_PATTERN = re.compile(rf"{PLAN_LOG_PREFIX}[^:]+: ([^;]+)")

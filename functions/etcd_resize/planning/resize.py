@@ -11,7 +11,6 @@ from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
 from etcd_resize.model.instance_status import (
     FAILED,
-    NOT_STARTED_REASON,
     READY,
     RESTORE_FAILED_PREFIX,
     RESTORING_PREFIX,
@@ -378,7 +377,8 @@ def _plan_wait_if_new_instances_not_ready(
 
     reason = "; ".join(_explain_unready_member(observed, desired) for desired in unready)
     remedy = _choose_remedy_for_unready_members(target, observed, unready)
-    return (Wait("instances", reason, target.ready_timeout, remedy=remedy),)
+    names = tuple(desired.name for desired in unready)
+    return (Wait("instances", reason, target.ready_timeout, remedy=remedy, unready_members=names),)
 
 
 def _list_unready_members(
@@ -508,7 +508,7 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
             cause = explain_failed_start(first.name, status)
             return (Refuse(f"the etcd of {first.name} stopped {exits} times: {cause.text}", cause.remedy),)
 
-        reason = f"{first.identity.name} {NOT_STARTED_REASON}"
+        reason = f"{first.identity.name} has not started etcd yet"
         if status.may_have_failed_start or status.last_message.startswith(RESTORING_PREFIX):
             reason += f": {status.last_message or 'it has logged nothing'}"
         remedy = CHECK_OPTIONS_REMEDY
@@ -525,6 +525,7 @@ def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Pro
                 poll_quickly=True,
                 remedy=remedy,
                 extends_for_starts=True,
+                unready_members=(first.name,),
             ),
         )
 

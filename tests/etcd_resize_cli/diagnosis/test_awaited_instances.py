@@ -8,8 +8,8 @@ import re
 import pytest
 
 from etcd_resize.aws import PROVIDER_TAG
-from etcd_resize.model.instance_status import parse_unready_members
-from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, parse_first_step_from_log_line
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, UNREADY_LOG_PREFIX, WAIT_LOG_PREFIX
+from etcd_resize_cli.diagnosis.progress import find_logged_step
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
@@ -47,8 +47,12 @@ def start_waiting(
     )
 
     stack.add_event("Cluster", ResourceRecord("Custom::EtcdCluster", "Cluster", status))
-    line = f"{PLAN_LOG_PREFIX}1 → 1 members (etcd-1): wait: {reason}"
-    account.logs.events[PROVIDER_LOG_GROUP] = [{"timestamp": (account.clock.now + 1) * 1000, "message": line}]
+    lines = [f"{PLAN_LOG_PREFIX}1 → 1 members (etcd-1): wait: {reason}"]
+    if reason == SILENT:
+        lines.append(f'{UNREADY_LOG_PREFIX}["etcd-1"]')
+    account.logs.events[PROVIDER_LOG_GROUP] = [
+        {"timestamp": (account.clock.now + 1) * 1000, "message": line} for line in lines
+    ]
     account.clock.sleep(20)
     return account
 
@@ -108,10 +112,25 @@ def test_the_functions_real_log_names_the_awaited_members(caplog: pytest.LogCapt
     world.resize(1)
     world.resize(3)
 
-    plans = (message for message in caplog.messages if message.startswith(PLAN_LOG_PREFIX))
-    awaited = [parse_unready_members(parse_first_step_from_log_line(plan)[0]) for plan in plans]
-    assert ["etcd-1"] in awaited
-    assert parse_unready_members("etcd-2 was added, but has not started etcd yet") == []
+    log = [{"timestamp": 0, "message": message} for message in caplog.messages]
+    steps = filter(None, (find_logged_step(log[:count], 0) for count in range(len(log) + 1)))
+    awaited = {(step.waiting_for, step.unready_members) for step in steps if step.unready_members}
 
-    waits = (message.removeprefix(WAIT_LOG_PREFIX) for message in caplog.messages)
-    assert ["etcd-2", "etcd-3"] in map(parse_unready_members, waits)
+    assert ("etcd-1 is still installing etcd", ("etcd-1",)) in awaited
+    assert (
+        "etcd-2 is still installing etcd; etcd-3 is still installing etcd",
+        ("etcd-2", "etcd-3"),
+    ) in awaited
+    assert all(reason.startswith(names[0]) for reason, names in awaited)
+
+
+@pytest.mark.parametrize(
+    "later_line", [f"{WAIT_LOG_PREFIX}no endpoint answers", f"{PLAN_LOG_PREFIX}grow: wait: no quorum"]
+)
+def test_another_wait_does_not_inherit_the_unready_members(later_line: str) -> None:
+    lines = [f"{WAIT_LOG_PREFIX}{SILENT}", f'{UNREADY_LOG_PREFIX}["etcd-1"]', later_line]
+
+    step = find_logged_step([{"timestamp": 0, "message": line} for line in lines], 0)
+
+    assert step
+    assert step.unready_members == ()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.instance_status import parse_unready_members
 from etcd_resize.planning.silence import PENDING_SHUTDOWN_REMEDY
 from tests.support.fakes.recovery.recovery_stacks import (
     create_damaged_stack,
@@ -54,7 +53,6 @@ def test_update_rolls_back_and_names_a_reboot_that_comes_too_late(
     assert deployment.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "cannot join before its pending reboot in 1431 min" in deployment.reason
     assert PENDING_SHUTDOWN_REMEDY in deployment.reason
-    assert parse_unready_members(deployment.reason)
     assert world.etcd.history == []
 
 

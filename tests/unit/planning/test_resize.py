@@ -126,13 +126,17 @@ def test_cluster_is_unchanged_until_all_instances_are_ready_and_failed_instance_
     assert str(command) == "tell m2 to join the cluster", "so it has reached the others when m3 is ready"
     progress = Progress(accepted_commands=frozenset({command}))
     assert plan_single_step(READY_STATUS, InstanceStatus(INSTALLING), progress=progress) == Wait(
-        "instances", "m3 is still installing etcd", 600, remedy=ANY
+        "instances", "m3 is still installing etcd", 600, remedy=ANY, unready_members=("m3",)
     )
     assert str(plan_single_step(READY_STATUS, InstanceStatus(FAILED, last_message="E: none"))).startswith(
         "refuse: "
     )
     assert plan_single_step(InstanceStatus(INSTALLING), InstanceStatus()) == Wait(
-        "instances", "m2 is still installing etcd; m3 does not answer yet", 600, remedy=ANY
+        "instances",
+        "m2 is still installing etcd; m3 does not answer yet",
+        600,
+        remedy=ANY,
+        unready_members=("m2", "m3"),
     )
     assert str(
         plan_single_step(
