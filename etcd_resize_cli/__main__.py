@@ -15,7 +15,7 @@ from functools import cache, partial
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from etcd_resize_cli.terminal.signals import die_on_interrupt, install_interrupt_handler
+from etcd_resize_cli.terminal.signals import die_on_interrupt, exit_if_interrupted, install_interrupt_handler
 
 with die_on_interrupt():
     from botocore.exceptions import (
@@ -181,6 +181,8 @@ def main(argv: list[str] | None = None) -> int:
         spec = SUBCOMMANDS.get(_extract_command_name(command_line))
         if status and spec and spec.stdout_after_error:
             print(spec.stdout_after_error)
+        if argv is None:
+            exit_if_interrupted()
 
 
 def _asks_for_json(command_line: Sequence[str]) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 from urllib.parse import unquote
@@ -32,6 +31,7 @@ from etcd_resize_cli.cloud.network import dns_records, security_groups
 from etcd_resize_cli.cloud.network.security_rules import RuleAudit
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import ReadPool
 
 FUNCTION_TYPE = "AWS::Lambda::Function"
 ALARM_TYPE = "AWS::CloudWatch::Alarm"
@@ -209,7 +209,7 @@ def take_inventory(account: Account, stack: Stack) -> Inventory:
     """
     if stack.is_changing or not stack.was_created:
         return Inventory()
-    with ThreadPoolExecutor(1) as pool:
+    with ReadPool(1) as pool:
         parameter_future = pool.submit(image_parameter.find_deleted_image_parameter, account, stack)
         inventory = Inventory()
         with denials.skip_on_error(CHECK_PURPOSE):
@@ -224,7 +224,7 @@ def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inven
 
     The checks run concurrently.
     """
-    with ThreadPoolExecutor(MAX_CONCURRENT_CALLS) as pool:
+    with ReadPool(MAX_CONCURRENT_CALLS) as pool:
         template_future = pool.submit(fetch_processed_template, account, stack.id)
         zone_future = pool.submit(dns_records.read_records, account, stack)
         resources = list_resources(account, stack.id)

@@ -33,8 +33,8 @@ def die_on_interrupt() -> Iterator[None]:
 def install_interrupt_handler() -> None:
     """Make the process die from Ctrl-C when it exits, even if the command has caught the KeyboardInterrupt.
 
-    Before that, Python waits for the threads that are not daemons, and runs the exit handlers that were registered
-    later. If SIGINT is ignored, as in a script's background job, it stays so.
+    The exit handlers that are registered later run first. If SIGINT is ignored, as in a script's background job, it
+    stays so.
     """
     atexit.register(_die_from_received_signal)
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
@@ -46,6 +46,12 @@ def record_signal(signal_number: int) -> None:
     _received_signals.append(signal_number)
     # Ctrl-C also ends the reader of a pipe, such as tee. SIGPIPE would then cut the cleanup short.
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)
+
+
+def exit_if_interrupted() -> None:
+    """Run the exit handlers now if a signal was recorded. A normal exit would first wait for abandoned threads."""
+    if _received_signals:
+        atexit._run_exitfuncs()  # noqa: SLF001 - There is no public function for this.
 
 
 def die_from_signal(signal_number: int) -> None:

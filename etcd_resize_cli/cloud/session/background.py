@@ -8,10 +8,10 @@ that it must reflect.
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from threading import Thread
-from typing import ParamSpec, TypeVar
+from typing import Literal, ParamSpec, TypeVar
 
 from etcd_resize_cli.cloud.session import denials
 
@@ -43,3 +43,13 @@ def start_read(read: Callable[_P, _T], *arguments: _P.args, **keywords: _P.kwarg
 
     Thread(target=copy_context().run, args=(run,), daemon=True).start()
     return get_result
+
+
+class ReadPool(ThreadPoolExecutor):
+    """A thread pool for work that changes nothing, so that the command need not wait for it after Ctrl-C."""
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> Literal[False]:
+        """Wait for the work, unless the block was interrupted or its generator was closed."""
+        is_abandoned = isinstance(error, KeyboardInterrupt | GeneratorExit)
+        self.shutdown(wait=not is_abandoned, cancel_futures=is_abandoned)
+        return False

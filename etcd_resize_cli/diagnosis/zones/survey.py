@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from itertools import takewhile
 from typing import Any
@@ -25,6 +24,7 @@ from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.network.networks import list_zones_offering_instance_type
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import ReadPool
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.situation import Situation
@@ -45,7 +45,7 @@ def describe_layout(account: Account, stack: Stack, overrides: Mapping[str, str]
             paginate(ec2, operation, key, Filters=[{"Name": "vpc-id", "Values": [parameters.vpc_id]}])
         )
 
-    with ThreadPoolExecutor(5) as pool:
+    with ReadPool(5) as pool:
         subnets = pool.submit(list_in_vpc, "describe_subnets", "Subnets")
         tables = pool.submit(list_in_vpc, "describe_route_tables", "RouteTables")
         endpoints = pool.submit(list_in_vpc, "describe_vpc_endpoints", "VpcEndpoints")

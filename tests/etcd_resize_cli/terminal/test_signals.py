@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,7 +18,7 @@ from etcd_resize_cli.restart.procedure import FINISHING_RESTART_MESSAGE
 from playground.host.tools import ROOT
 
 PROGRAM = """
-import atexit, os, sys, threading, time
+import atexit, os, sys, time
 from types import SimpleNamespace
 
 def wait():
@@ -105,7 +106,17 @@ INTERRUPTED = "interrupted. Operations that have started in AWS continue: run et
 @contextmanager
 def start_shell(scenario: str, script: str = LOOP, **variables: str) -> Iterator[subprocess.Popen[str]]:
     """Let bash run a scenario of the program, and yield the shell once the scenario waits."""
-    command = [sys.executable, "-c", PROGRAM, scenario]
+    with start_python(["-c", PROGRAM, scenario], script, variables) as shell:
+        expect_wait(shell.stdout)
+        yield shell
+
+
+@contextmanager
+def start_python(
+    arguments: list[str], script: str, variables: dict[str, str]
+) -> Iterator[subprocess.Popen[str]]:
+    """Start bash with a script whose arguments are a command line of Python."""
+    command = [sys.executable, *arguments]
     with subprocess.Popen(
         ["env", "--default-signal=INT,HUP", "bash", "-c", script, "bash", *command],
         env={**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{ROOT / 'functions'}", **variables},
@@ -116,7 +127,6 @@ def start_shell(scenario: str, script: str = LOOP, **variables: str) -> Iterator
         start_new_session=True,
     ) as shell:
         try:
-            expect_wait(shell.stdout)
             yield shell
         finally:
             with suppress(ProcessLookupError):
@@ -154,6 +164,25 @@ def test_ctrl_c_ends_the_loop_after_the_cleanup(scenario: str, output: str, mess
 
     assert actual_output == output
     assert actual_messages.strip() == "\n".join(messages).strip()
+
+
+@pytest.mark.parametrize("subcommand", ["list", "status"])
+def test_ctrl_c_does_not_wait_for_reads_that_aws_leaves_unanswered(subcommand: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(TIMEOUT_SECONDS)
+        variables = {
+            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{server.getsockname()[1]}",
+            "AWS_REGION": "eu-west-1",
+            "AWS_ACCESS_KEY_ID": "test",
+            "AWS_SECRET_ACCESS_KEY": "test",
+        }
+        with (
+            start_python(["-m", "etcd_resize_cli", subcommand], LOOP, variables) as shell,
+            server.accept()[0],
+        ):
+            _, messages = press_ctrl_c(shell)
+
+    assert messages.startswith("interrupted.")
 
 
 def test_second_ctrl_c_keeps_the_notes_of_the_first() -> None:
