@@ -109,8 +109,8 @@ class _SignalForwarder:
         finally:
             for number, handler in previous.items():
                 signal.signal(number, handler)
-            for number in self._signals:
-                record_signal(number)
+            for received in self._signals:
+                record_signal(received)
 
     def forward_to(self, process: subprocess.Popen[bytes]) -> None:
         """Send all signals to this process, including those that have arrived before it started."""
