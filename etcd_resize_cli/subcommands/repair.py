@@ -16,15 +16,14 @@ from etcd_resize_cli.diagnosis.observation import add_deployment_obstacle
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import (
     add_recovery_options,
     add_yes_option,
 )
+from etcd_resize_cli.subcommands.recoveries import build_stack_operations
 from etcd_resize_cli.subcommands.status import print_problems_and_advice
-from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 
@@ -41,13 +40,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     Each stage prints what it will do, and asks for confirmation before it changes anything.
     """
     stack = require_allowed(get_project_stack(account, name), Allows.REPAIR)
-    operations = StackOperations(
-        account,
-        stack,
-        create_console(),
-        needs_confirmation=not arguments.yes,
-        options=read_global_options(arguments),
-    )
+    operations = build_stack_operations(account, stack, arguments)
     workflow = RepairWorkflow(
         operations,
         leases=arguments.leases or LEASES_AUTO,
