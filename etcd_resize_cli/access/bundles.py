@@ -161,6 +161,12 @@ def format_patroni_settings(
         yield f"  # password: add that of {escape_text(user)}"
 
 
+def format_login(user: str, password: str) -> list[str]:
+    """Return the YAML lines with a user's name, and with its password unless that is empty."""
+    login = {"username": user, "password": password} if password else {"username": user}
+    return yaml.safe_dump(login, sort_keys=False).splitlines()
+
+
 def format_kubeadm_settings(endpoints: str, folder: Path) -> list[str]:
     """Return the YAML lines of the ``etcd`` section of kubeadm's ``ClusterConfiguration``."""
     paths = _build_certificate_path_settings(("caFile", "certFile", "keyFile"), folder)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import secrets
 import sys
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -56,7 +57,7 @@ class NewUser:
 
 
 def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -> None:
-    """Add a user with a random password. Print its Patroni settings to stdout, and all notes to stderr."""
+    """Add a user with a random password. Print its settings to stdout, and all notes to stderr."""
     if user.folder and not user.has_certificate:
         raise CommandError("--folder is for the files of a certificate: add --certificate")
 
@@ -74,20 +75,18 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
             *("--query", "SecretString", "--output", "text"),
         )
         extraction = " | jq -r .password" if user.has_certificate else ""
-        notes.append(f"Add the password to the settings below. This prints it: {command}{extraction}")
+        hint = "The password is in the secret" if user.is_root else "Add the password to the settings below"
+        notes.append(f"{hint}. This prints it: {command}{extraction}")
     print(*notes, sep="\n", file=sys.stderr)
 
     printed_password = "" if user.secret else password
-    print(
-        *bundles.format_patroni_settings(
-            get_endpoints_and_warn_about_addresses(stack),
-            stack.outputs.get("Domain", ""),
-            folder,
-            name,
-            printed_password,
-        ),
-        sep="\n",
-    )
+    if user.is_root:
+        settings: Iterable[str] = bundles.format_login(name, printed_password)
+    else:
+        endpoints = get_endpoints_and_warn_about_addresses(stack)
+        domain = stack.outputs.get("Domain", "")
+        settings = bundles.format_patroni_settings(endpoints, domain, folder, name, printed_password)
+    print(*settings, sep="\n")
 
 
 def _add_user_without_certificate(account: Account, stack: Stack, user: NewUser, password: str) -> list[str]:
@@ -164,7 +163,7 @@ def _create_etcd_user(account: Account, stack: Stack, user: NewUser, password: s
     if response["Others"]:
         notes.append(f"These users can read or write there, too: {escape_text(response['Others'])}.")
     if user.is_root:
-        notes.append(f"For etcdctl, set ETCDCTL_USER={user.name}:PASSWORD with the password below.")
+        notes.append(f"For etcdctl, set ETCDCTL_USER={user.name}:PASSWORD, or add --user {user.name}.")
     if response["Authentication"] == "disabled":
         notes.append(AUTH_DISABLED_NOTICE)
     return notes

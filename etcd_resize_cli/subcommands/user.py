@@ -14,7 +14,7 @@ from etcd_resize_cli.subcommands.parsers import add_action_argument_and_get_pars
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of ``etcd-resize user``."""
     action = add_action_argument_and_get_parser_factory(parser)
-    add = action("add", "add a user, and print its settings for Patroni")
+    add = action("add", "add a user, and print its settings for Patroni, or with --root only its login")
     add.add_argument("user", metavar="NAME", help="like orders")
     keys = add.add_mutually_exclusive_group(required=True)
     keys.add_argument("--prefix", help="the keys that it can read and write, like /service/orders/")

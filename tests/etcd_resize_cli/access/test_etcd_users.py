@@ -58,6 +58,23 @@ def test_user_add_prints_patroni_configuration(
     assert manager.secrets == {}
 
 
+@pytest.mark.usefixtures("manager")
+def test_administrator_gets_only_its_login(account: FakeAccount, events: list[dict[str, str]]) -> None:
+    terminal = account.run("etcd-resize user add admin --root")
+    assert terminal.stdout == f"username: admin\npassword: {events[0]['password']}\n"
+    assert "Patroni" not in terminal.output
+
+
+@pytest.mark.usefixtures("manager")
+def test_password_of_an_administrator_is_not_printed_if_it_has_a_secret(
+    account: FakeAccount, events: list[dict[str, str]]
+) -> None:
+    terminal = account.run("etcd-resize user add admin --root --secret admin")
+    assert terminal.stdout == "username: admin\n"
+    assert events[0]["password"] not in terminal.output
+    assert "below" not in terminal.output
+
+
 def test_password_secret_is_not_printed_and_is_deleted_if_adding_the_user_fails(
     manager: SecretsManagerService, events: list[dict[str, str]], capsys: pytest.CaptureFixture[str]
 ) -> None:

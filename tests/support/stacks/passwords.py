@@ -6,5 +6,5 @@ import re
 
 
 def parse_printed_password(printed: str) -> str:
-    """Return the password from the Patroni settings that the command has printed."""
-    return re.findall(r"^  password: (\w+)$", printed, re.MULTILINE)[0]
+    """Return the password from the settings that the command has printed."""
+    return re.findall(r"^ *password: (\w+)$", printed, re.MULTILINE)[0]
