@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import time
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
@@ -11,14 +12,16 @@ from rich.console import Console
 
 from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
+from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.gate import DisruptionGate
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize.model.maintenance.jobs import Job
 from etcd_resize.model.maintenance.maintenance_operations import CheckHealth, DefragmentAll
-from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
+from etcd_resize.model.membership import CORRUPT_ALARM, ClusterView, format_hex_id
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
+    AssessedMember,
     Assessment,
     assess_cluster,
 )
@@ -31,6 +34,7 @@ from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, sen
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.outages import RETRY_PAUSE_SECONDS
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.confirmation.prompt import Prompt
 from etcd_resize_cli.confirmation.terms import Consequence, Terms
@@ -50,6 +54,8 @@ from etcd_resize_cli.restart.gate import open_gate
 ELECTION_TIMEOUT_SECONDS = 30.0
 LOG_DELIVERY_TIMEOUT_SECONDS = 15.0
 MAX_TRANSFER_ATTEMPTS = 4
+REMOVAL_TIMEOUT_SECONDS = 30.0
+"""How long a refused removal is retried. etcd refuses it for five seconds after a member has reconnected."""
 TERMINATION_TIMEOUT_SECONDS = 600.0
 
 
@@ -322,19 +328,11 @@ def _describe_removal(assessment: Assessment, member_id: str) -> Disruption:
 def _remove_member_and_disarm_corrupt_alarm(
     account: Account, stack: Stack, planned: Assessment, member_id: str
 ) -> None:
-    """Remove a member of the assessment ``planned``, and disarm the CORRUPT alarm if it is raised.
-
-    The cluster is assessed again, because it may have changed until the gate's lock was acquired.
-    """
+    """Remove a member of the assessment ``planned``, and disarm the CORRUPT alarm if it is raised."""
     gateway = ClusterConnection(account, stack).connect_to_cluster()
     with open_gate(account, stack, "repair", print) as gate:
         gate.reserve(_describe_removal(planned, member_id))
-        assessment = assess_cluster(fetch_health_report(account, stack))
-        view = gateway.view()
-        for member in view.members:
-            if format_hex_id(member.id) == member_id:
-                gate.admit(_describe_removal(assessment, member_id))
-                gateway.remove(member)
+        view = _remove_member(account, stack, gate, gateway, planned, member_id)
 
     def try_disarm_corrupt_alarm() -> bool:
         # If the leader was removed, the others must elect a new one first.
@@ -346,3 +344,57 @@ def _remove_member_and_disarm_corrupt_alarm(
 
     if view.find_alarms(CORRUPT_ALARM) and not poll_until(try_disarm_corrupt_alarm, ELECTION_TIMEOUT_SECONDS):
         raise CommandError("the alarm CORRUPT is still on: run etcd-resize repair again")
+
+
+def _remove_member(
+    account: Account,
+    stack: Stack,
+    gate: DisruptionGate,
+    gateway: ProxyGateway,
+    planned: Assessment,
+    member_id: str,
+) -> ClusterView:
+    """Remove a member unless it has left already, and return the last view from before the removal.
+
+    Each attempt assesses the cluster again. A failed attempt is repeated only if it has certainly changed nothing.
+    """
+    deadline = time.monotonic() + REMOVAL_TIMEOUT_SECONDS
+    while True:
+        assessment = assess_cluster(fetch_health_report(account, stack))
+        view = gateway.view()
+        member = next((member for member in view.members if format_hex_id(member.id) == member_id), None)
+        if not member:
+            return view
+
+        if change := _find_change_that_forbids_removal(planned, assessment, member_id):
+            raise CommandError(
+                f"the member {member_id} {change}, so it was not removed: run etcd-resize status"
+            )
+        gate.admit(_describe_removal(assessment, member_id))
+
+        try:
+            gateway.remove(member)
+        except Retryable as error:
+            if error.may_have_disrupted or time.monotonic() >= deadline:
+                raise
+            time.sleep(RETRY_PAUSE_SECONDS)
+        else:
+            return view
+
+
+def _find_change_that_forbids_removal(planned: Assessment, current: Assessment, member_id: str) -> str:
+    """Return what has happened to a member since its removal was confirmed, or an empty string if it may still go.
+
+    A corrupt member stays corrupt, even if the removal of another one has disarmed the alarm.
+    """
+
+    def is_among(members: Iterable[AssessedMember]) -> bool:
+        return any(member.id == member_id for member in members)
+
+    if is_among(current.unsaved_members) and not is_among(planned.unsaved_members):
+        return "may have writes that the cluster lacks"
+
+    is_corrupt = member_id in planned.report.list_affected_members("corrupt")
+    if not is_corrupt and is_among(member for member in current.members if member.is_responding):
+        return "answers again"
+    return ""

@@ -264,12 +264,12 @@ class Retryable(EtcdResizeError):
     """
 
     may_have_disrupted = True
-    """Whether a request to restart or pause a member may have done so. Only evidence makes this false."""
+    """Whether a request to restart, pause or remove a member may have done so. Only evidence makes this false."""
 
 
 @contextmanager
 def before_disruption() -> Iterator[None]:
-    """Mark a ``Retryable`` error of this block or function as one that has neither restarted nor paused a member."""
+    """Mark a ``Retryable`` error of this block or function as one that has disrupted no member."""
     try:
         yield
     except Retryable as error:

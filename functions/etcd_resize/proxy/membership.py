@@ -63,7 +63,11 @@ def remove_member(invocation: Invocation, request: operations.Remove) -> None:
         _check_change_would_keep_quorum(invocation.etcd.observe_cluster(), "remove", member)
         invocation.check_deadline()
 
-        invocation.etcd.remove(member)
+        try:
+            invocation.etcd.remove(member)
+        except Retryable as error:
+            error.may_have_disrupted = True  # Even if etcd has refused the removal, the member was drained.
+            raise
         # If etcd exits before it learns of its removal, the instance restarts it.
         _wait_until_true_or_timeout(invocation, has_ended)
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from unittest.mock import Mock
 
+import grpc
 import pytest
 from botocore.exceptions import ReadTimeoutError
 
-from etcd_resize.errors import Retryable
+from etcd_resize.errors import Problem, Retryable
+from etcd_resize.etcd.client.rpc_errors import call_and_translate_errors
 from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
+from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.restart_lock import RestartLock
-from etcd_resize.planning.health.assessment import assess_view
+from etcd_resize.planning.health.assessment import Assessment, assess_view
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
@@ -34,6 +38,8 @@ from tests.support.fakes.recovery.recovery_steps import (
     observe_cluster,
     open_operations,
 )
+from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
+from tests.support.fakes.services.etcd import FakeGateway
 
 FOLLOWS_FIRST = Health(serving=False, reachable=True, leader=1)
 FOLLOWS_SECOND = Health(serving=True, reachable=True, leader=2)
@@ -85,11 +91,19 @@ def test_transfer_is_refused_if_the_other_voters_have_stopped_responding() -> No
         repair_slow_leader(FOLLOWS_FIRST, SILENT, SILENT)
 
 
+def plan_removal_of_corrupt_member(world: SimulatedStack) -> Assessment:
+    """Return the assessment of a cluster whose health report names etcd-3 as corrupt."""
+    planned = observe_cluster(world).assessment
+    problem = Problem("corrupt", "its data differ", member=planned.voters[2].id)
+    findings = replace(planned.report.findings, problems=(problem,))
+    return replace(planned, report=replace(planned.report, findings=findings))
+
+
 def test_member_is_not_removed_if_another_one_has_failed_during_the_confirmation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = create_stack(3)
-    planned = observe_cluster(world).assessment
+    planned = plan_removal_of_corrupt_member(world)
     world.destroy(get_instance(world, 2))
     # The mock keeps the proxy function's own check from hiding a missing one in the command.
     gateway = Mock(view=world.stack().connect(world.state).view)
@@ -104,6 +118,98 @@ def test_member_is_not_removed_if_another_one_has_failed_during_the_confirmation
             operations.account, operations.stack, planned, planned.voters[2].id
         )
     gateway.remove.assert_not_called()
+
+
+class RefusedRemoval:
+    """A cluster of three in which ``repair`` removes etcd-3 as corrupt, and whose etcd first fails with errors."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *errors: Exception) -> None:
+        self.world = create_stack(3)
+        self.errors = list(errors)
+        self.attempts = 0
+        self.after_failure: Callable[[], object] = lambda: None
+
+        self.planned = plan_removal_of_corrupt_member(self.world)
+        remove = FakeGateway.remove
+
+        def fail_or_remove(gateway: FakeGateway, member: Member) -> None:
+            self.attempts += 1
+            if self.errors:
+                self.after_failure()
+                raise self.errors.pop(0)
+            remove(gateway, member)
+
+        monkeypatch.setattr(FakeGateway, "remove", fail_or_remove)
+
+    def perform(self) -> None:
+        with open_operations(self.world) as operations:
+            cluster_repair._remove_member_and_disarm_corrupt_alarm(
+                operations.account, operations.stack, self.planned, self.planned.voters[2].id
+            )
+
+
+def build_etcd_error(details: str) -> Retryable:
+    """Return what the functions make of an error of etcd that has the status ``UNAVAILABLE``."""
+    error = grpc.RpcError()
+    vars(error).update(code=lambda: grpc.StatusCode.UNAVAILABLE, details=lambda: f"etcdserver: {details}")
+    with pytest.raises(Retryable) as raised:
+        call_and_translate_errors("remove etcd-3", Mock(side_effect=error), None)
+    return raised.value
+
+
+def test_removal_that_etcd_refuses_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    removal = RefusedRemoval(monkeypatch, *[build_etcd_error("unhealthy cluster")] * 3)
+    removal.perform()
+    assert [voter.name for voter in removal.world.etcd.voters] == ["etcd-1", "etcd-2"]
+
+
+def test_lasting_refusal_of_a_removal_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    removal = RefusedRemoval(monkeypatch, *[build_etcd_error("unhealthy cluster")] * 100)
+    with pytest.raises(CommandError, match="unhealthy cluster"):
+        removal.perform()
+    assert removal.attempts > 1
+
+
+@pytest.mark.parametrize("details", ["request timed out", "leader changed"])
+def test_removal_with_an_unknown_outcome_is_not_repeated(
+    monkeypatch: pytest.MonkeyPatch, details: str
+) -> None:
+    removal = RefusedRemoval(monkeypatch, build_etcd_error(details))
+    with pytest.raises(CommandError, match=details):
+        removal.perform()
+    assert removal.attempts == 1
+
+
+def test_refused_removal_is_not_repeated_once_it_is_unsafe(monkeypatch: pytest.MonkeyPatch) -> None:
+    removal = RefusedRemoval(monkeypatch, build_etcd_error("unhealthy cluster"))
+    removal.after_failure = lambda: removal.world.destroy(get_instance(removal.world, 2))
+    with pytest.raises(CommandError, match="the cluster would have no quorum"):
+        removal.perform()
+    assert removal.attempts == 1
+
+
+def test_silent_member_is_not_removed_once_it_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    removal = RefusedRemoval(monkeypatch, build_etcd_error("unhealthy cluster"))
+    world = removal.world
+    world.set_power(get_instance(world, 3), is_powered=False)
+    removal.planned = observe_cluster(world).assessment
+    removal.after_failure = lambda: world.set_power(get_instance(world, 3), is_powered=True)
+    with pytest.raises(CommandError, match="answers again, so it was not removed"):
+        removal.perform()
+    assert removal.attempts == 1
+
+
+def test_corrupt_member_is_not_removed_once_it_has_unsaved_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    removal = RefusedRemoval(monkeypatch, build_etcd_error("unhealthy cluster"))
+    world = removal.world
+    divergence = Divergence("etcd-3", get_instance(world, 3), "ahead")
+    report = replace(removal.planned.report, divergences=(divergence,))
+    removal.after_failure = lambda: monkeypatch.setattr(
+        cluster_repair, "fetch_health_report", lambda *_: report
+    )
+    with pytest.raises(CommandError, match="may have writes that the cluster lacks, so it was not removed"):
+        removal.perform()
+    assert removal.attempts == 1
 
 
 def test_orphaned_instance_is_not_terminated_if_it_has_joined_during_the_confirmation() -> None:

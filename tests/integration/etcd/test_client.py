@@ -244,8 +244,9 @@ def test_only_the_dead_one_of_three_members_can_be_removed(world: Backend) -> No
         lambda: get_member(gateway, "m1").health.serving and get_member(gateway, "m2").health.serving,
         "an election",
     )
-    with pytest.raises(Retryable, match="unhealthy cluster"):
+    with pytest.raises(Retryable, match="unhealthy cluster") as refusal:
         gateway.remove(get_member(gateway, "m2"))
+    assert not refusal.value.may_have_disrupted
     remove_with_retries(gateway, get_member(gateway, "m3"), world.wait_briefly)
     assert sorted(member.name for member in gateway.observe_cluster().members) == ["m1", "m2"]
 

@@ -23,6 +23,9 @@ LOGIN_FAILED_MESSAGE = "authentication failed"
 """etcd's error for a login with a wrong user name or password."""
 AUTH_DISABLED_MESSAGE = "authentication is not enabled"
 """etcd's error for any login while authentication is disabled."""
+_UNHEALTHY_CLUSTER_MESSAGE = "unhealthy cluster"
+"""etcd's refusal of a membership change that it has not proposed, because too few voters have been connected for
+five seconds."""
 _FORBIDDEN_MESSAGES = ("permission denied", "user name not found", "user not found")
 """etcd's errors for a user that lacks a permission, and for a certificate whose common name is not a user."""
 _STALE_TOKEN_MESSAGES = ("invalid auth token", "revision of auth store is old", "revision in header is old")
@@ -93,7 +96,13 @@ def call_and_translate_errors(action: str, call: Callable[[], _T], user: User | 
             (NO_USER_MESSAGE, *_FORBIDDEN_MESSAGES), _describe_permission_remedy(user)
         )
         remedy = next((remedy for text, remedy in remedies.items() if text in details), "")
-        raise (Refused if remedy else Retryable)(f"cannot {action}: {details}", remedy) from problem
+        text = f"cannot {action}: {details}"
+        if remedy:
+            raise Refused(text, remedy) from problem
+
+        error = Retryable(text)
+        error.may_have_disrupted = details != _UNHEALTHY_CLUSTER_MESSAGE
+        raise error from problem
 
 
 def unwrap_rpc_error(error: BaseException) -> grpc.RpcError:

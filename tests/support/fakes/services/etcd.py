@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any
 
-from etcd_resize.errors import LockedOut, Refused, Retryable
+from etcd_resize.errors import LockedOut, Refused, Retryable, before_disruption
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.maintenance import DEFRAGMENT_TIMEOUT_SECONDS
 from etcd_resize.etcd.client.rpc_errors import diagnose_auth_error
@@ -394,7 +394,8 @@ class FakeGateway:
         index, cluster = self._find_member_index(member.id, f"remove {member.label}"), self.cluster
         remaining_voters = [voter for voter in cluster.running_voters if voter.id != member.id]
         if not member.is_learner and len(remaining_voters) < compute_quorum_size(len(cluster.voters) - 1):
-            raise Retryable("unhealthy cluster")
+            with before_disruption():
+                raise Retryable("unhealthy cluster")
         if not cluster.has_quorum:
             raise Retryable("no answer in time")
         del cluster.members[index]
