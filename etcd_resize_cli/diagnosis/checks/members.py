@@ -215,7 +215,7 @@ def _is_restart_futile(member: AssessedMember, situation: Situation) -> bool:
 
 def _describe_failure(member: AssessedMember) -> str:
     if member.divergence:
-        return f"{member.name} can return only without its data, so the cluster loses the writes that only it has"
+        return f"{member.name} can return only without its data, so the cluster loses any writes that only it has"
     if member.role == Role.ABSENT:  # It was removed, or it has never joined. The report does not say which.
         return f"{member.name} is not a member of the cluster"
     if member.is_serving:

@@ -15,7 +15,7 @@ from etcd_resize.model.aws.denials import build_denial
 from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, Member, format_hex_id
-from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
+from etcd_resize.model.plan import CHECK_STATUS_REMEDY, DIAGNOSIS_LOG_PREFIX
 from etcd_resize.planning import resize, silence
 from etcd_resize.planning.health.causes import explain_learner, find_causes
 from etcd_resize.planning.health.evidence import collect_evidence
@@ -221,10 +221,13 @@ class ResizeObserver:
             check_is_current_cluster(state, view)
             self._stack.lock.write_state(state.with_cluster_id(view.cluster_id))
         elif state.cluster_id != view.cluster_id:
+            remedy = f"if members were restored or wiped by hand, {CHECK_STATUS_REMEDY}"
+            if self._stack.settings.endpoints:
+                remedy = f"correct ExistingEndpoints, or {remedy}"
             raise Refused(
                 f"the endpoints belong to the cluster {format_hex_id(view.cluster_id)}, but {self._stack.cluster} is"
                 f" {format_hex_id(state.cluster_id)}",
-                "correct ExistingEndpoints",
+                remedy,
             )
         return view
 

@@ -88,6 +88,16 @@ class DivergingStack(SimulatedStack):
         del self.etcd.members[1:]
         self.synchronize()
 
+    def remove_by_hand(self, *numbers: int) -> None:
+        """Remove members as ``etcdctl member remove`` does. Their etcd exits, and the others keep writing."""
+        names = {f"etcd-{number}" for number in numbers}
+        for number in numbers:
+            self.get_host(number).has_crashed = True
+        self.etcd.members[:] = [member for member in self.etcd.members if member.name not in names]
+        self.etcd.elect_leader()
+        self.synchronize()
+        self.write()
+
     def synchronize(self) -> None:
         super().synchronize()
         self.etcd.split = {
@@ -144,6 +154,11 @@ class DivergingStack(SimulatedStack):
     def choose(self, side: str) -> None:
         """Run the command that ``status`` offers for this side."""
         (command,) = re.findall(rf"To continue with the data of {side}.*, run: (.*)", self.format_status())
+        self.run(command)
+
+    def shrink_as_offered(self) -> None:
+        """Run the command that ``status`` offers to a user who has removed members on purpose."""
+        (command,) = re.findall(r"member remove, and want only one member, run: (.*)", self.format_status())
         self.run(command)
 
     def list_saved_members(self) -> list[str]:
@@ -253,6 +268,54 @@ def test_no_update_discards_the_data_that_a_forced_member_lacks(size: int, updat
     assert LONE_WRITE in world.get_host(2).database.writes
 
 
+@pytest.mark.parametrize("removed", [(2, 3), (1, 2)])
+def test_advice_finishes_a_shrink_that_began_with_removals_by_hand(removed: tuple[int, ...]) -> None:
+    world = DivergingStack()
+    world.remove_by_hand(*removed)
+    database = world.read_database()
+    first_instance = world.get_instance(1)
+
+    refusal = world.account.run("etcd-resize resize 1").error
+
+    for message in (refusal, world.deploy(1).reason, world.format_status()):
+        assert re.search("removed with etcdctl member remove, or .* --force-new-cluster", message)
+    assert "resize 1" not in world.format_status()
+
+    world.run(*re.findall(r"run (etcd-resize [^,]*),", refusal))
+    world.shrink_as_offered()
+
+    assert world.observe().is_healthy
+    assert [voter.name for voter in world.etcd.voters] == ["etcd-1"]
+    assert (world.get_instance(1) == first_instance) == (1 not in removed)
+    remaining = world.read_database()
+    assert database
+    assert remaining
+    assert remaining.writes >= database.writes
+
+
+def test_advice_brings_back_members_that_were_removed_by_mistake() -> None:
+    world = DivergingStack()
+    world.remove_by_hand(2, 3)
+
+    assert world.follow_advice() == ["repair", "replace"]
+
+    assert world.observe().is_healthy
+    assert len(world.etcd.voters) == 3
+
+
+def test_shrink_is_also_offered_if_the_removed_members_cannot_be_compared() -> None:
+    world = DivergingStack()
+    world.remove_by_hand(2, 3)
+    for number in (2, 3):
+        world.set_power(world.get_instance(number), is_powered=False)
+
+    assert "if etcd-1 was started with --force-new-cluster" in world.format_status()
+    world.shrink_as_offered()
+
+    assert world.observe().is_healthy
+    assert len(world.etcd.voters) == 1
+
+
 def test_update_that_changes_no_member_is_accepted() -> None:
     world = DivergingStack()
     world.force_first_member()
@@ -274,6 +337,7 @@ def test_user_chooses_between_a_forced_member_and_the_others(side: str, *, has_l
 
     assert world.list_saved_members() == ["etcd-2", "etcd-3"]
     assert "nothing shows which side has the right data" in world.format_status()
+    assert "resize 1" not in world.format_status()
     world.choose(side)
     assert world.has_lone_write() == has_lone_write
 

@@ -179,7 +179,9 @@ def test_foreign_cluster_at_same_addresses_is_not_changed() -> None:
     world = FakeStack()
     members = world.create_cluster(1)
     world.etcd.cluster_id = 0xABC
-    with pytest.raises(Refused, match=r"^the endpoints belong to the cluster abc, but etcd is "):
+    with pytest.raises(
+        Refused, match=r"^the endpoints belong to the cluster abc, but etcd is \w+: if members were"
+    ):
         world.send_cluster_event([*members, world.launch_member("etcd-2")], "grow")
     assert len(world.etcd.members) == 1
 

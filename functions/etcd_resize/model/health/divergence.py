@@ -21,7 +21,7 @@ class Divergence:
     """What has happened to the member.
 
     - ``split``: it has answered as a member of another cluster.
-    - ``dropped``: the cluster has lost all its recorded members but one, as it does with ``--force-new-cluster``.
+    - ``dropped``: the cluster has lost all its recorded members but one, through removals or ``--force-new-cluster``.
     - ``ahead``: it does not serve, and has a higher revision than the members that do.
     - ``stranded``: it agrees with the records, but so many members have split off that the others have no majority.
     """
