@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -101,6 +102,24 @@ def test_quorum_is_checked_again_after_the_drain() -> None:
     machines = grow_and_list_instances(world, 3)
     assert not world.deploy(2).ok
     assert (list_drained_members(machines), len(world.list_member_names())) == (["etcd-3"], 3)
+
+
+@pytest.mark.parametrize("is_drained", [True, False])
+def test_refused_removal_counts_as_a_disruption_only_after_a_drain(
+    monkeypatch: pytest.MonkeyPatch, *, is_drained: bool
+) -> None:
+    world = FakeStack()
+    machines = grow_and_list_instances(world, 3)
+    stack = world.stack()
+    gateway = stack.connect(stack.reload_state_and_check_ready_for_change())
+    refusal = Retryable("unhealthy cluster")
+    refusal.may_have_disrupted = False
+    monkeypatch.setattr(FakeGateway, "remove", Mock(side_effect=refusal))
+
+    with pytest.raises(Retryable) as raised:
+        gateway.remove(world.etcd.members[2], machines[2].identity if is_drained else None)
+
+    assert raised.value.may_have_disrupted == is_drained
 
 
 def test_member_drains_once_if_etcd_refuses_its_removal(monkeypatch: pytest.MonkeyPatch) -> None:
