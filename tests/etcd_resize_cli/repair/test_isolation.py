@@ -278,7 +278,7 @@ def test_advice_finishes_a_shrink_that_began_with_removals_by_hand(removed: tupl
     refusal = world.account.run("etcd-resize resize 1").error
 
     for message in (refusal, world.deploy(1).reason, world.format_status()):
-        assert re.search("removed with etcdctl member remove, or .* --force-new-cluster", message)
+        assert "etcdctl member remove or --force-new-cluster" in message
     assert "resize 1" not in world.format_status()
 
     world.run(*re.findall(r"run (etcd-resize [^,]*),", refusal))
