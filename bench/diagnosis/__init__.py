@@ -1,1 +1,1 @@
-"""Measure ``etcd-resize status`` and ``etcd-resize list``."""
+"""Measure the subcommands that only read, and the previews."""
