@@ -20,6 +20,7 @@ from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_p
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.cloud.session.config_folder import get_config_folder
 from etcd_resize_cli.errors import CommandError
 
@@ -35,10 +36,11 @@ def download_certificates_and_build_etcdctl_exports(account: Account, stack: Sta
     variables = {"ETCDCTL_ENDPOINTS": get_endpoints_and_warn_about_addresses(stack)}
     if stack.parameters.has_tls:
         folder = create_certificate_folder(account, stack)
-        bundle = {
-            file: download_shared_bundle_file(account, stack, file).decode()
+        downloads = {
+            file: start_read(download_shared_bundle_file, account, stack, file)
             for file in BUNDLE_FILE_NAMES.values()
         }
+        bundle = {file: get_content().decode() for file, get_content in downloads.items()}
         destination = FolderStore(
             folder, remedy=f"move {', '.join(BUNDLE_FILE_NAMES.values())} to another folder"
         )

@@ -14,6 +14,8 @@ from etcd_resize_cli.access.connection import OWNER_FILE_NAME, download_certific
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session.account import Account
 from tests.support.account.fake_account import REGION, FakeAccount
+from tests.support.account.round_trips import list_round_trips
+from tests.support.account.timing import run_threads_inline
 from tests.support.fakes.builders.events import STACK_ID
 from tests.support.fakes.services.scripted_aws import Response, serve_scripted_aws
 
@@ -25,6 +27,7 @@ def test_ca_key_that_an_earlier_release_has_published_is_not_saved(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    run_threads_inline(monkeypatch)  # The script depends on the order of the requests.
     stack = Stack("etcd", STACK_ID, "CREATE_COMPLETE", {"Tls": "on", "ClusterName": "etcd"}, OUTPUTS)
     authority = pki.create_ca("etcd", NOW)
     client = pki.issue_client_certificate(authority, pki.FUNCTION_SUBJECT, NOW)
@@ -120,3 +123,11 @@ def test_folder_without_an_account_is_kept_if_it_has_another_ca(
 
     assert read_bundle(chosen_folder) == current
     assert read_bundle(folder) == stored
+
+
+def test_files_are_downloaded_in_one_round_trip(account: FakeAccount) -> None:
+    bundle = build_bundle(pki.create_ca("etcd", NOW), "O=client")
+
+    round_trips = list_round_trips(account, lambda: connect(account, bundle))
+
+    assert round_trips[1:] == [["get_object"] * len(bundle)]
