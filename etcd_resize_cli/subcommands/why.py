@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from etcd_resize.model.aws.stack_status import Phase, WayOut
+from etcd_resize.model.aws.stack_status import Phase, StackStatus, WayOut
 from etcd_resize_cli.cloud.cloudformation.releases import describe_old_stack
 from etcd_resize_cli.cloud.cloudformation.stack_failures import (
     find_last_failures,
@@ -22,6 +22,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
 from etcd_resize_cli.cloud.cloudformation.ways_out import describe_disabled_rollback
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_parameters
 from etcd_resize_cli.diagnosis.checks.stack_status import FINDINGS_BY_WAY_OUT
@@ -41,12 +42,14 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             f"{describe_missing_stack(account, name)}\nIf sam has refused to create the stack, look its message up in"
             " docs/reference/errors.md"
         )
+
+    client = account.client("cloudformation")
+    get_failures = start_read(find_last_failures, client, name)
     with denials.skip_on_error("check whose template the stack has"):
         stack = identify_stack(account, stack)
     warn_about_unknown_parameters(options, stack.name, account.region, stack)
 
-    client = account.client("cloudformation")
-    failures = find_last_failures(client, name)
+    failures = get_failures()
     if stack.status.phase == Phase.SUCCEEDED and has_operation_after_failures(client, name, failures):
         print("A later change has succeeded, so this failure is resolved:")
     report = (
@@ -69,9 +72,17 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
     ):
         print(bucket_notice)
-    if advice := fetch_advice(account, name, options.format_target(), printed=report):
+
+    known_stack = stack if _is_supported_project_stack(stack) else None
+    if advice := fetch_advice(account, name, options.format_target(), printed=report, stack=known_stack):
         print(f"\n{advice}")
     return 0
+
+
+def _is_supported_project_stack(stack: Stack) -> bool:
+    """Return whether the stack is known to have the template of a release that this command can diagnose."""
+    is_project = stack.kind in {StackKind.PROJECT, StackKind.NESTED}
+    return is_project and not stack.needs_bridge and stack.status != StackStatus.REVIEW_IN_PROGRESS
 
 
 def _list_stacks_before_bridge(account: Account, stack: Stack) -> list[str]:

@@ -25,6 +25,7 @@ from etcd_resize_cli.cloud.cloudformation.events import (
     filter_root_cause_failure_events,
     is_operation_start,
 )
+from etcd_resize_cli.cloud.session.background import start_read
 
 UPDATE_CANCELLED_MESSAGE = "the update was cancelled, and CloudFormation has restored the earlier settings"
 REQUEST_ID_PATTERN = re.compile(r"Request ?(?:Token|ID): [^\s,;)]+", re.IGNORECASE)
@@ -43,15 +44,22 @@ class StackFailure:
 
 def find_last_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
     """Return the failures of the most recent failed stack operation, oldest first, or an empty list."""
+    get_failed_operation = start_read(_find_last_failed_operation, cloudformation, stack)
     validation_failures = find_validation_failures(cloudformation, stack)
-    for started_at, operation_failures in iter_operation_start_times_and_failures(cloudformation, stack):
-        if operation_failures:
-            return (
-                validation_failures
-                if validation_failures and validation_failures[0].at >= started_at
-                else operation_failures
-            )
-    return validation_failures
+    if (failed_operation := get_failed_operation()) is None:
+        return validation_failures
+
+    started_at, operation_failures = failed_operation
+    is_validation_newer = validation_failures and validation_failures[0].at >= started_at
+    return validation_failures if is_validation_newer else operation_failures
+
+
+def _find_last_failed_operation(
+    cloudformation: Any, stack: str
+) -> tuple[datetime, list[StackFailure]] | None:
+    """Return the start time and the failures of the newest operation that has any, or None."""
+    operations = iter_operation_start_times_and_failures(cloudformation, stack)
+    return next(((started_at, failures) for started_at, failures in operations if failures), None)
 
 
 def has_operation_after_failures(cloudformation: Any, stack: str, last_failures: list[StackFailure]) -> bool:
@@ -59,10 +67,13 @@ def has_operation_after_failures(cloudformation: Any, stack: str, last_failures:
 
     Such an operation has not failed, because ``find_last_failures`` would have returned its failures instead.
     """
+    if not last_failures:
+        return False
+
     latest_start = next(
         (started_at for started_at, _ in iter_operation_start_times_and_failures(cloudformation, stack)), None
     )
-    return bool(last_failures and latest_start and latest_start > last_failures[-1].at)
+    return bool(latest_start and latest_start > last_failures[-1].at)
 
 
 def iter_operation_start_times_and_failures(

@@ -17,16 +17,23 @@ from etcd_resize_cli.terminal.activity import report_activity
 
 
 def fetch_advice(
-    account: Account, name: str, options: str, *, printed: str = "", default_step: str = ""
+    account: Account,
+    name: str,
+    options: str,
+    *,
+    printed: str = "",
+    default_step: str = "",
+    stack: stacks.Stack | None = None,
 ) -> str:
     """Diagnose a stack, and return its top finding and the next step. Return ``default_step`` if that fails.
 
-    ``options`` has the user's global options. A finding that is part of the ``printed`` text is not repeated.
+    ``options`` has the user's global options. A finding that is part of the ``printed`` text is not repeated. Pass the
+    ``stack`` only if ``get_project_stack`` would return it now.
     """
     denials.warn_about_skipped_steps()
     try:
         with report_activity("checking the cluster"):
-            stack = stacks.get_project_stack(account, name)
+            stack = stack or stacks.get_project_stack(account, name)
             situation, _ = observation.observe_stack(account, stack)
         verdict = judge_cluster(replace(situation, options=options))
 
