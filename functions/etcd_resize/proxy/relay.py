@@ -16,6 +16,10 @@ from etcd_resize.etcd.proxy_operations import MAX_RELAYED_BYTES, RelayCall, Rela
 
 CONNECT_TIMEOUT_SECONDS = 3.0
 """How long a member may take to respond at all. A dead member delays a command by this time."""
+KEEPALIVE_INTERVAL_SECONDS = 10
+"""The time between two pings during a call. By default, etcd disconnects a client that pings within five seconds."""
+KEEPALIVE_TIMEOUT_SECONDS = 6
+"""How long a member may take to answer a ping, which it also does while it is busy. Both values are etcdctl's."""
 
 _CHANNEL_OPTIONS = (
     ("grpc.max_receive_message_length", MAX_RELAYED_BYTES),
@@ -23,6 +27,14 @@ _CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     # Otherwise, gRPC may share the connection with another channel of this process.
     ("grpc.use_local_subchannel_pool", 1),
+    # A txn has no deadline, so only a ping notices that its member has frozen.
+    ("grpc.keepalive_time_ms", KEEPALIVE_INTERVAL_SECONDS * 1000),
+    ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_SECONDS * 1000),
+    ("grpc.http2.ping_timeout_ms", KEEPALIVE_TIMEOUT_SECONDS * 1000),
+    (
+        "grpc.http2.max_pings_without_data",
+        0,
+    ),  # Otherwise, gRPC pings only once a minute after the second ping.
 )
 _PROBE_METHOD = "/etcdserverpb.Cluster/MemberList"
 """A call that etcd answers from memory. A learner rejects it, and so does a member without a leader if asked to."""
