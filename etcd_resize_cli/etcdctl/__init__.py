@@ -7,5 +7,6 @@ module ``proxy.relay`` forwards it to a member.
     process      run etcdctl, with its environment and its signals
     sockets      serve gRPC on the Unix sockets; only this module imports grpcio
     relay        choose a member for each call, and make sure that no write is repeated
+    advice       say what to do about a failed call
     members      find the members of a stack
 """

@@ -26,14 +26,14 @@ ACTIONS_BY_COMMAND = {
 PER_MEMBER_COMMANDS = {"defrag", "endpoint", "move-leader"}
 """The commands that call each endpoint separately. For all others, any member will do."""
 
-_USE_HOST_IN_VPC = "run etcdctl on a host in the VPC"
+USE_HOST_IN_VPC = "run etcdctl on a host in the VPC"
 _NEEDS_STREAM = "needs a stream, which cannot pass through the proxy function"
 REFUSED_COMMANDS = {
     **dict.fromkeys(
-        ("elect", "lease keep-alive", "lock", "make-mirror", "watch"), f"{_NEEDS_STREAM}: {_USE_HOST_IN_VPC}"
+        ("elect", "lease keep-alive", "lock", "make-mirror", "watch"), f"{_NEEDS_STREAM}: {USE_HOST_IN_VPC}"
     ),
     "snapshot save": f"{_NEEDS_STREAM}: run etcd-resize snapshot",
-    "check": f"would flood the proxy function, which the stack needs, and measure only Lambda: {_USE_HOST_IN_VPC}",
+    "check": f"would flood the proxy function, which the stack needs, and measure only Lambda: {USE_HOST_IN_VPC}",
 }
 REFUSED_FLAGS = {
     **dict.fromkeys(
@@ -47,7 +47,7 @@ REFUSED_FLAGS = {
         "would apply only to the local relay, which connects to the members with the stack's shared certificate:"
         " omit it, and log in with --user if etcd needs a user",
     ),
-    "--stream": f"{_NEEDS_STREAM}: omit it, or {_USE_HOST_IN_VPC}",
+    "--stream": f"{_NEEDS_STREAM}: omit it, or {USE_HOST_IN_VPC}",
 }  # fmt: skip
 
 GLOBAL_SWITCHES = {

@@ -62,6 +62,8 @@ def run_etcdctl(program: str, arguments: EtcdctlArguments, relay: Relay) -> int:
 
         if relay.has_unresolved_write:
             print(UNKNOWN_OUTCOME_MESSAGE, file=sys.stderr)
+        if status and relay.failure_note:
+            print(relay.failure_note, file=sys.stderr)
     return status if status >= 0 else SIGNAL_STATUS_OFFSET - status
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -15,15 +16,19 @@ from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize_cli.errors import FunctionTimeoutError
+from etcd_resize_cli.etcdctl.advice import DEFRAGMENTATION_NOTE, LOGIN_NOTE
 from etcd_resize_cli.etcdctl.members import list_member_urls
 from etcd_resize_cli.etcdctl.relay import Call, CallError, Relay
 from tests.support.account.clusters import create_account
 from tests.support.account.services import build_error
 from tests.support.fakes.clock import FakeClock
 
+from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
+
 MEMBERS = ["a", "b", "c"]
 GET = Call("/etcdserverpb.KV/Range", b"key", "", lambda: 30.0)
 PUT = replace(GET, method="/etcdserverpb.KV/Put")
+DEFRAGMENT = replace(GET, method="/etcdserverpb.Maintenance/Defragment", message=b"")
 ANSWERED = RelayReply("answered", "T0s=")
 UNREACHABLE = RelayReply("unreachable", "connection refused")
 NOT_SERVING = RelayReply("not-serving", "etcdserver: no leader")
@@ -126,6 +131,91 @@ def test_failed_read_keeps_its_status_so_that_etcdctl_retries_it() -> None:
 def test_request_above_the_limit_of_lambda_is_not_sent() -> None:
     failure = ScriptedProxy().read_failure(replace(PUT, message=bytes(MAX_RELAYED_BYTES + 1)))
     assert "exceeds 4 MiB" in str(failure)
+
+
+@pytest.mark.parametrize(
+    "result",
+    [
+        ReadTimeoutError(endpoint_url="lambda"),
+        RelayReply("failed", "Deadline Exceeded", "DEADLINE_EXCEEDED"),
+        RelayReply("failed", "ping timeout", "UNAVAILABLE"),
+    ],
+)
+def test_no_member_is_defragmented_after_one_whose_outcome_is_unknown(result: RelayReply | Exception) -> None:
+    proxy = ScriptedProxy(ANSWERED, ANSWERED, result)
+
+    for member in MEMBERS:
+        with pytest.raises(CallError):
+            proxy.relay.forward_call([member], DEFRAGMENT)
+
+    assert [name for name, _ in proxy.attempts] == ["b", "c", "a"]
+    assert proxy.relay.failure_note == DEFRAGMENTATION_NOTE
+
+
+@pytest.mark.parametrize(
+    "result", [UNREACHABLE, RelayReply("failed", "Deadline Exceeded", "DEADLINE_EXCEEDED")]
+)
+def test_no_member_is_defragmented_while_another_one_is_silent(result: RelayReply) -> None:
+    proxy = ScriptedProxy(ANSWERED, result)
+
+    with pytest.raises(CallError, match="not sent, because a test read from c has failed") as failure:
+        proxy.relay.forward_call(["a"], DEFRAGMENT)
+
+    assert failure.value.code == "FAILED_PRECONDITION"
+    assert not proxy.relay.has_unresolved_write
+
+
+def test_defragmentation_is_not_sent_if_etcdctl_gives_up_during_the_test_reads() -> None:
+    proxy = ScriptedProxy(ANSWERED, ANSWERED)
+    call = replace(DEFRAGMENT, get_remaining_seconds=lambda: float(len(proxy.attempts) < 2))
+
+    with pytest.raises(CallError, match="no longer waits"):
+        proxy.relay.forward_call(["a"], call)
+
+
+@pytest.mark.parametrize(
+    ("fields", "flags"),
+    [
+        ({"range_end": b"b"}, ["--limit", "--keys-only"]),
+        ({"range_end": b"b", "keys_only": True, "revision": 2**40}, ["--limit"]),
+        ({"range_end": b"\0", "limit": 257}, ["lower --limit", "--keys-only"]),
+        ({"range_end": b"b", "limit": 100_000, "keys_only": True}, ["lower --limit"]),
+        ({"range_end": b"b", "limit": 1}, ["VPC"]),
+        ({}, ["VPC"]),
+    ],
+)
+def test_advice_for_a_large_range_fits_the_request(fields: dict[str, object], flags: list[str]) -> None:
+    message = etcdrpc.RangeRequest(key=b"@\x01" * 100, **fields).SerializeToString()
+
+    failure = ScriptedProxy(RelayReply("too-large")).read_failure(replace(GET, message=message))
+
+    assert re.findall(r"(?:lower )?--[a-z-]+|VPC", str(failure)) == flags
+
+
+@pytest.mark.parametrize(
+    ("method", "advice"),
+    [
+        ("KV/DeleteRange", "do not repeat it"),
+        ("KV/Put", "do not repeat it"),
+        ("KV/Txn", "do not repeat it"),
+        ("Lease/LeaseTimeToLive", "on a host in the VPC"),
+    ],
+)
+def test_other_large_reply_gets_no_advice_on_ranges(method: str, advice: str) -> None:
+    failure = ScriptedProxy(RelayReply("too-large")).read_failure(
+        replace(GET, method=f"/etcdserverpb.{method}")
+    )
+
+    assert advice in str(failure)
+    assert "--limit" not in str(failure)
+
+
+@pytest.mark.parametrize(("token", "note"), [("", LOGIN_NOTE), ("token", "")], ids=["anonymous", "logged in"])
+def test_denial_gets_a_note_only_without_a_login(token: str, note: str) -> None:
+    proxy = ScriptedProxy(RelayReply("failed", "etcdserver: permission denied", "PERMISSION_DENIED"))
+
+    proxy.read_failure(replace(GET, token=token))
+    assert proxy.relay.failure_note == note
 
 
 def test_members_have_unique_names_and_abandoned_ones_are_left_out() -> None:

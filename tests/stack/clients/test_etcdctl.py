@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize.etcd.client.connection import create_client
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
@@ -115,6 +116,24 @@ def test_commands_of_the_guides_work(world: World, tmp_path: Path) -> None:
 
     assert list_endpoint_names(desk.run_commands(commands)) == MEMBERS
     assert desk.run_commands(check_scope) == ""
+
+
+@pytest.mark.long
+def test_pages_of_the_guide_have_every_key_of_the_prefix(world: World, tmp_path: Path) -> None:
+    first_page, next_page = read_command_blocks("docs/guides/etcdctl.md")["Read many keys"]
+    desk = DocShell(world, tmp_path)
+    keys = [f"/app/{number:04}" for number in range(2100)]
+    with create_client(world.endpoints[0], world.client_bundle(), timeout=30) as etcd:
+        for batch in (["/app", "/app0", "/apple"], *(keys[first::20] for first in range(20))):
+            etcd.transaction([], [etcd.transactions.put(key, "value") for key in batch], [])
+
+    page = desk.run_commands(first_page).split()
+    listed = list(page)
+    while len(page) == 1000:
+        page = desk.run_commands(next_page, {"LAST_KEY": page[-1]}).split()
+        listed += page[1:]
+
+    assert listed == keys
 
 
 @pytest.mark.long
@@ -281,7 +300,10 @@ def test_with_authentication_only_the_users_own_login_counts(
     try:
         # The health check leaves a connection in the proxy function that is logged in as root.
         assert playground.invoke_function(STACK, "Watch/ClusterHealth")["state"] == "healthy"
-        assert "etcdserver: permission denied" in user.read_error("get /secret")
+        assert re.search(r"Error: etcdserver: permission denied\n.* --user ", user.read_error("get /secret"))
+
+        (log_in,) = read_command_blocks("docs/guides/etcd-auth.md")["Permission denied"]
+        desk.run_commands(log_in, answers=f"{password}\n")
 
         for version in VERSIONS:
             admin = EtcdctlUser(playground, STACK, user.temporary_folder, version)
