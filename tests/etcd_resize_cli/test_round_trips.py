@@ -53,7 +53,7 @@ def test_etcdctl_starts_after_two_round_trips() -> None:
 
 @pytest.mark.parametrize(
     ("line", "limit"),
-    [("resize 5", 12), ("resize 1", 11), ("replace --all", 14), ("upgrade 3.7.4", 14), ("deploy", 24)],
+    [("resize 5", 12), ("resize 1", 11), ("replace --all", 14), ("upgrade 3.7.4", 14), ("deploy", 22)],
 )
 def test_preview_overlaps_its_checks(line: str, limit: int) -> None:
     account = SimulatedCluster(create_stack(3)).account

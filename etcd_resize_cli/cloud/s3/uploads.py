@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import json
 import posixpath
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
@@ -19,6 +19,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import get_error_code
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
 
 NESTED_TEMPLATE_NAMES = ("member.yaml", "watch.yaml")
@@ -34,8 +35,8 @@ def upload_release(
     bucket = ensure_upload_bucket(account, echo, role_prefix)
     folder = f"{STACKS_FOLDER}/{stack_name}/"
 
-    for package in sorted(release.glob("*.zip")):  # The file name already contains the hash.
-        _put_object_if_missing(account, bucket, folder + package.name, package.read_bytes(), echo)
+    # A package's file name already contains its hash.
+    contents = {folder + package.name: package.read_bytes() for package in sorted(release.glob("*.zip"))}
 
     urls: dict[str, str] = {}
     # The main template is last, because it needs the others' URLs.
@@ -45,8 +46,11 @@ def upload_release(
         )
         for nested, url in urls.items():
             text = text.replace(f"https://RELEASE/{nested}", url)
-        urls[name] = _upload_template_under_hashed_key(account, bucket, name, text, echo, folder)
+        key = folder + _format_hashed_name(name, text)
+        contents[key] = text.encode()
+        urls[name] = _format_url(account, bucket, key)
 
+    _put_missing_objects(account, bucket, contents, echo)
     return urls[MAIN_TEMPLATE_NAME]
 
 
@@ -57,17 +61,17 @@ def upload_template(
 
     The bucket is created if it does not exist.
     """
-    return _upload_template_under_hashed_key(
-        account, ensure_upload_bucket(account, echo, role_prefix), MAIN_TEMPLATE_NAME, template, echo
-    )
+    bucket = ensure_upload_bucket(account, echo, role_prefix)
+    key = _format_hashed_name(MAIN_TEMPLATE_NAME, template)
+    _put_missing_objects(account, bucket, {key: template.encode()}, echo)
+    return _format_url(account, bucket, key)
 
 
-def _upload_template_under_hashed_key(
-    account: Account, bucket: str, name: str, text: str, echo: Callable[[str], None], folder: str = ""
-) -> str:
-    """Upload a template under a key that contains its hash, and return its URL."""
-    key = f"{folder}{hashlib.sha256(text.encode()).hexdigest()[:16]}-{name}"
-    _put_object_if_missing(account, bucket, key, text.encode(), echo)
+def _format_hashed_name(name: str, text: str) -> str:
+    return f"{hashlib.sha256(text.encode()).hexdigest()[:16]}-{name}"
+
+
+def _format_url(account: Account, bucket: str, key: str) -> str:
     # The host depends on the AWS partition.
     return f"{account.client('s3').meta.endpoint_url}/{bucket}/{key}"
 
@@ -125,15 +129,19 @@ def _require_tls(account: Account, bucket: str, echo: Callable[[str], None]) -> 
         echo(f"the bucket has no policy that requires TLS, which an administrator can add later: {error}")
 
 
-def _put_object_if_missing(
-    account: Account, bucket: str, key: str, content: bytes, echo: Callable[[str], None]
+def _put_missing_objects(
+    account: Account, bucket: str, contents: Mapping[str, bytes], echo: Callable[[str], None]
 ) -> None:
+    """Upload the ``contents`` by key, in their order, except those that the bucket already has."""
     s3 = account.client("s3")
-    location = {"Bucket": bucket, "Key": key, "ExpectedBucketOwner": account.account_id}
-    try:
-        s3.head_object(**location)
-    except ClientError as error:
-        if get_error_code(error) not in NOT_FOUND_CODES:
-            raise
-        echo(f"uploading {posixpath.basename(key)}")
-        s3.put_object(**location, Body=content)
+    location = {"Bucket": bucket, "ExpectedBucketOwner": account.account_id}
+    lookups = {key: start_read(s3.head_object, **location, Key=key) for key in contents}
+
+    for key, finish_lookup in lookups.items():
+        try:
+            finish_lookup()
+        except ClientError as error:
+            if get_error_code(error) not in NOT_FOUND_CODES:
+                raise
+            echo(f"uploading {posixpath.basename(key)}")
+            s3.put_object(**location, Key=key, Body=contents[key])
