@@ -54,6 +54,11 @@ def exit_if_interrupted() -> None:
         atexit._run_exitfuncs()  # noqa: SLF001 - There is no public function for this.
 
 
+def has_received_signal() -> bool:
+    """Return whether the process will die from a signal when it exits."""
+    return bool(_received_signals)
+
+
 def die_from_signal(signal_number: int) -> None:
     """Flush the output, and let the signal end the process as it would without a handler."""
     signal.signal(signal_number, signal.SIG_DFL)

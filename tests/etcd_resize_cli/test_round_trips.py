@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+from pathlib import Path
 from threading import Event
 
 import pytest
+from botocore.exceptions import CredentialRetrievalError
 
+from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation import stacks
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
+from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.background import start_read
 from tests.support.account.clusters import add_cluster, create_account
 from tests.support.account.fake_account import FakeAccount
@@ -122,3 +128,35 @@ def test_read_runs_beside_its_caller() -> None:
     is_released.set()
 
     assert get_result()
+
+
+@pytest.mark.ci
+def test_exit_lets_an_unneeded_read_end_but_does_not_wait_for_a_hanging_one() -> None:
+    script = """
+import atexit, threading
+from etcd_resize_cli.cloud.session.background import start_read
+is_exiting = threading.Event()
+atexit.register(is_exiting.set)
+start_read(lambda: is_exiting.wait() and print("ended"))
+start_read(threading.Event().wait)
+"""
+    root = release_files.CHECKOUT_DIR
+    environment = {"PYTHONPATH": f"{root}:{root / 'functions'}"}
+
+    output = subprocess.check_output([sys.executable, "-c", script], env=environment, text=True, timeout=60)
+
+    assert output == "ended\n"
+
+
+def test_failing_source_of_credentials_is_asked_only_once(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    attempts = tmp_path / "attempts"
+    config = tmp_path / "config"
+    config.write_text(f"[profile mfa]\ncredential_process = sh -c 'echo asked >> {attempts}; exit 1'\n")
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(config))
+
+    with pytest.raises(CredentialRetrievalError):
+        stacks.get_project_stack(Account("eu-west-1", "mfa"), "etcd")
+
+    assert attempts.read_text() == "asked\n"

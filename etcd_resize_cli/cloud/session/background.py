@@ -7,23 +7,30 @@ that it must reflect.
 
 from __future__ import annotations
 
+import atexit
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import suppress
 from contextvars import copy_context
 from threading import Thread
-from typing import Literal, ParamSpec, TypeVar
+from typing import Any, Literal, ParamSpec, TypeVar
 
 from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.terminal.signals import has_received_signal
+
+EXIT_TIMEOUT_SECONDS = 2.0
+"""How long the process waits for unneeded reads when it exits. It suffices to set up a connection."""
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
+_running_reads: set[Future[Any]] = set()
 
 
 def start_read(read: Callable[_P, _T], *arguments: _P.args, **keywords: _P.kwargs) -> Callable[[], _T]:
     """Run ``read`` in a thread, and return a function that waits for its result or raises its error.
 
     ``read`` must neither change nor print anything. If nobody asks for the result, its errors and denials are not
-    reported, and the command does not wait for it.
+    reported, and the command waits for it only briefly, at its exit.
     """
     future = Future[_T]()
     log = denials.Log()
@@ -41,6 +48,8 @@ def start_read(read: Callable[_P, _T], *arguments: _P.args, **keywords: _P.kwarg
         finally:
             denials.merge(log)
 
+    _running_reads.add(future)
+    future.add_done_callback(_running_reads.discard)
     Thread(target=copy_context().run, args=(run,), daemon=True).start()
     return get_result
 
@@ -53,3 +62,11 @@ class ReadPool(ThreadPoolExecutor):
         is_abandoned = isinstance(error, KeyboardInterrupt | GeneratorExit)
         self.shutdown(wait=not is_abandoned, cancel_futures=is_abandoned)
         return False
+
+
+@atexit.register
+def _wait_for_running_reads() -> None:
+    """Let the unneeded reads end, because OpenSSL's cleanup at the exit can crash a thread that is connecting."""
+    if not has_received_signal():
+        with suppress(KeyboardInterrupt):
+            wait(_running_reads.copy(), EXIT_TIMEOUT_SECONDS)
