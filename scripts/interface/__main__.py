@@ -7,7 +7,7 @@ subcommand, and the fields of the JSON that is printed or stored.
     .venv/bin/python -m scripts.interface 0.20.0    add this release's interface to promised.txt
 
 To retire a name, append `` -> `` and its replacement to its line. The kinds ``stored`` and ``object`` describe stored
-data, so they cover all releases.
+data, so they cover all releases. Add a new subcommand that prints JSON to ``JSON_COMMANDS`` in ``documents.py``.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ case ${1:-} in
     *) echo "usage: $0 jetcd|node-etcd3|cdk-cli|cdk-typescript" >&2 && exit 2 ;;
 esac
 if ! command -v $installer >/dev/null; then
-    echo "tools: .tools/$1 needs $installer on the PATH. See CONTRIBUTING.md." >&2
+    echo "tools: .tools/$1 needs $installer on the PATH. See tests/README.md." >&2
     exit 1
 fi
 echo "tools: .tools/$1 from requirements/$1"

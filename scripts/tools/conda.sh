@@ -8,7 +8,7 @@ case $1 in
     actionlint) packages="actionlint==1.7.12" ;;
 esac
 if ! command -v micromamba >/dev/null; then
-    echo "$1: there is no micromamba, so the tests use the programs of the PATH. See CONTRIBUTING.md."
+    echo "$1: there is no micromamba, so the tests use the programs of the PATH. See tests/README.md."
     exit 0
 fi
 echo "tools: .tools/$1 from conda-forge"

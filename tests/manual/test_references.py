@@ -107,3 +107,26 @@ def test_each_step_of_a_resize_names_functions_that_exist() -> None:
         for part in name.split("."):
             scope = next((node for node in scope.body if getattr(node, "name", "") == part), None)
             assert scope, f"{path} has no {name}"
+
+
+@pytest.mark.parametrize(
+    "module",
+    [
+        "etcd_resize_cli/diagnosis/checks/__init__.py",
+        "functions/etcd_resize/model/etcd_options.py",
+        "functions/etcd_resize/model/formats/operation.py",
+    ],
+)
+def test_recipe_for_contributors_names_files_and_code_that_exist(module: str) -> None:
+    assert f"]({module})" in (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+
+    recipe = ast.get_docstring(ast.parse((ROOT / module).read_text(encoding="utf-8")))
+    folders = ("etcd_resize_cli", "functions", "playground", "tests")
+    paths = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
+    files = re.findall(r"``([\w/]+\.py)``", recipe)
+    assert files
+    assert [name for name in files if not any(path.match(name) for path in paths)] == []
+
+    sources = "".join(path.read_text(encoding="utf-8") for path in (*paths, ROOT / "template.yaml"))
+    words = set(re.findall(r"(?<![`\w])\w+", sources))
+    assert set(re.findall(r"``(\w+)``", recipe)) - words == set()

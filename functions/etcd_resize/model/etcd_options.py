@@ -1,4 +1,22 @@
-"""Declare the options of etcd that are properties of the stack, with their limits and defaults."""
+"""Declare the options of etcd that are properties of the stack, with their limits and defaults.
+
+To add a parameter that sets an option of etcd:
+
+1. Add the option to ``ETCD_OPTIONS``. Its default must be the value that members have today: that of
+   ``etcd/tuning.py``, or else etcd's own.
+2. In ``template.yaml``, declare the parameter with the same default, list it in ``ParameterGroups``, and pass it to
+   the resource ``Settings``. End its description with "Applies to new members." The tests take sample values from its
+   ``AllowedValues``, its ``MinValue`` and ``MaxValue``, or the example after "like" in its ``ConstraintDescription``.
+3. Add two of its values to ``SETTING_VALUES`` in ``histories/parameters.py``, so that the generated tests change it.
+4. Run ``make parameters``, and the tests in ``tests/unit/templates``, which find the parameter by themselves.
+
+For a setting that is no option of etcd, edit the package ``cloudformation`` in step 1. Add a parser to
+``RESOURCE_SCHEMAS``, and a field to the class ``Settings``. Add a default that keeps today's behaviour to
+``PROPERTY_DEFAULTS``, because users' older templates lack the property.
+
+After a rollback, the previous release reads the stored settings, and rejects a property that it does not know. A new
+property is therefore not stored while it has its default. Tell users to upgrade first, and to set it afterwards.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +105,7 @@ ETCD_OPTIONS = {
     ),
 }
 """The options whose values are passed unchanged to etcd as environment variables
-(https://etcd.io/docs/v3.5/op-guide/configuration/). To add one, see "Add a parameter" in CONTRIBUTING.md."""
+(https://etcd.io/docs/v3.5/op-guide/configuration/)."""
 STACK_MANAGED_VARIABLES = {name: option.variable for name, option in ETCD_OPTIONS.items() if option.required}
 """The environment variables that only the stack may set, by property name."""
 OPTIONAL_OPTION_DEFAULTS = {

@@ -58,7 +58,7 @@ def test_list_has_a_topic_for_each_page_and_each_printed_link_is_a_topic(
 
 @pytest.mark.parametrize(
     ("topic", "advice"),
-    [("lost-qourum", "Do you mean lost-quorum"), ("../pyproject.toml", "list all topics"), ("#", "list all")],
+    [("lost-qourum", "Do you mean lost-quorum"), ("../.importlinter", "list all topics"), ("#", "list all")],
 )
 def test_unknown_topic_fails_with_advice(topic: str, advice: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["help", topic]) == 1

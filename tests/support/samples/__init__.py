@@ -1,7 +1,8 @@
 """Produce the sample output that the manual shows, by running the command on the fakes.
 
 On a page, the comment ``<!-- sample: MODULE.FUNCTION -->`` names a function in this package. The code block after
-the comment holds what that function returns, wrapped as the command wraps it on a terminal.
+the comment holds what that function returns, wrapped as the command wraps it on a terminal. To add a sample, put
+the comment directly above an empty ``text`` block, and run tests/manual/test_samples.py with ``UPDATE_SAMPLES=1``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Test that an update from the last release neither replaces nor restarts an instance.
 
-CloudFormation would do that to all members at once, which loses the quorum, or all data.
+CloudFormation would do that to all members at once, which loses the quorum, or all data. The resource ``Instance`` is
+therefore frozen, including its volume and its network interface. A new attribute of ``Custom::EtcdMember`` is no way
+around that: existing members lack it, so their update rolls back. Apply a new setting through EC2's API or the
+generated UserData instead.
 """
 
 from __future__ import annotations
@@ -72,7 +75,7 @@ def find_unsafe_changes(text: str) -> set[str]:
 
 def test_update_from_the_last_release_leaves_the_instances_running() -> None:
     changes = find_unsafe_changes((ROOT / "member.yaml").read_text(encoding="utf-8"))
-    assert not changes, "see the rules for templates in CONTRIBUTING.md"
+    assert not changes, "the instance is frozen: see the docstring of this module"
 
 
 @pytest.mark.parametrize(

@@ -6,17 +6,15 @@ import inspect
 import json
 import re
 import shlex
-import textwrap
 
 import pytest
 
 from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment.messages.risks import describe_empty_values
-from etcd_resize_cli.diagnosis import ranking
+from etcd_resize_cli.diagnosis import checks, ranking
 from etcd_resize_cli.diagnosis.checks.stack import check_snapshot_age_limit
 from etcd_resize_cli.diagnosis.output.summary import format_unused_safeguards_notice
 from etcd_resize_cli.stack_parameters import StackParameters
-from playground.host.tools import ROOT
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, REGION, build_error
@@ -242,10 +240,10 @@ def test_advised_maximum_age_ends_the_warning() -> None:
 
 
 def test_example_for_contributors_is_the_real_check() -> None:
-    page = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
-    assert textwrap.indent(inspect.getsource(check_snapshot_age_limit), "   ") in page
+    recipe = inspect.getdoc(checks)
+    assert f"``{check_snapshot_age_limit.__name__}``" in recipe
 
-    functions = re.findall(r"\| `(_run_\w+)` \|", page)
+    functions = re.findall(r"``(_run_\w+)``", recipe)
     sources = [inspect.getsource(getattr(ranking, name)) for name in functions]
     assert [check_snapshot_age_limit.__name__ in source for source in sources] == [False, True]
 
