@@ -20,62 +20,16 @@ DENIAL_MESSAGES = {
 }
 """etcd's errors for a call without a login. Which one it returns depends on the client's certificate."""
 
-_RANGE_END_FIELD = 2
-_LIMIT_FIELD = 3
-_KEYS_ONLY_FIELD = 8
-"""The numbers of three fields of etcd's ``RangeRequest``."""
-_LENGTH_DELIMITED_WIRE_TYPE = 2
 
+def advise_on_large_reply(method_name: str, range_advice: str) -> str:
+    """Say how to get the data of a reply that the relay cannot carry.
 
-def advise_on_large_reply(method_name: str, message: bytes) -> str:
-    """Say how to get the data of a reply that the relay cannot carry. ``message`` is the serialized request."""
+    ``range_advice`` comes from the proxy function, which has the library to read the request's flags.
+    """
     if method_name == "Range":
-        return _advise_on_large_range(message)
+        return f"{range_advice or 'read less at a time'}. See etcd-resize help etcdctl#read-many-keys"
     if method_name in {"Put", "DeleteRange"}:
         return "do not repeat it, and read the previous values with get and an earlier --rev"
     if method_name == "Txn":
         return "do not repeat it, and read the keys with get"
     return USE_HOST_IN_VPC
-
-
-def _advise_on_large_range(message: bytes) -> str:
-    fields = _parse_range_request(message)
-    limit = fields.get(_LIMIT_FIELD)
-    if not fields.get(_RANGE_END_FIELD) or limit == 1:
-        return f"to read a single value of this size, {USE_HOST_IN_VPC}"
-
-    flags = "a lower --limit" if limit else "--limit"
-    advice = f"read fewer keys at a time, with {flags}"
-    if not fields.get(_KEYS_ONLY_FIELD):
-        advice += ", or omit the values with --keys-only"
-    return f"{advice}. To read the next keys, see etcd-resize help etcdctl#read-many-keys"
-
-
-def _parse_range_request(message: bytes) -> dict[int, int]:
-    """Return the value of each integer field, and the length of each other field, by the field's number.
-
-    The command does not depend on protobuf, and this request has only these two kinds of fields.
-    """
-    fields = {}
-    remaining = memoryview(message)
-    while remaining:
-        tag, remaining = _split_varint(remaining)
-        value, remaining = _split_varint(remaining)
-
-        number, wire_type = divmod(tag, 8)
-        fields[number] = value
-        if wire_type == _LENGTH_DELIMITED_WIRE_TYPE:
-            remaining = remaining[value:]
-
-    return fields
-
-
-def _split_varint(data: memoryview) -> tuple[int, memoryview]:
-    """Return the protobuf varint at the start of ``data``, and the bytes after it."""
-    value = 0
-    for index, byte in enumerate(data):
-        has_more, digit = divmod(byte, 128)
-        value += digit * 128**index
-        if not has_more:
-            return value, data[index + 1 :]
-    return value, memoryview(b"")

@@ -1,4 +1,4 @@
-"""Forward one gRPC call of ``etcd-resize etcdctl`` to a member, without deserializing it.
+"""Forward one gRPC call of ``etcd-resize etcdctl`` to a member, with its bytes unchanged.
 
 Each call opens its own connection, with the certificate and the token of the request. This module must never use the
 proxy's cached etcd client, which is logged in as the functions' user. It logs nothing, because a call contains keys,
@@ -10,6 +10,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 
 import grpc
+from etcd3 import etcdrpc
 
 from etcd_resize.etcd.client.connection import create_client
 from etcd_resize.etcd.proxy_operations import MAX_RELAYED_BYTES, RelayCall, RelayReply
@@ -31,11 +32,10 @@ _CHANNEL_OPTIONS = (
     ("grpc.keepalive_time_ms", KEEPALIVE_INTERVAL_SECONDS * 1000),
     ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_SECONDS * 1000),
     ("grpc.http2.ping_timeout_ms", KEEPALIVE_TIMEOUT_SECONDS * 1000),
-    (
-        "grpc.http2.max_pings_without_data",
-        0,
-    ),  # Otherwise, gRPC pings only once a minute after the second ping.
+    # Otherwise, gRPC pings only once a minute after the second ping.
+    ("grpc.http2.max_pings_without_data", 0),
 )
+_RANGE_METHOD = "/etcdserverpb.KV/Range"
 _PROBE_METHOD = "/etcdserverpb.Cluster/MemberList"
 """A call that etcd answers from memory. A learner rejects it, and so does a member without a leader if asked to."""
 _NOT_SERVING_MESSAGES = {"etcdserver: no leader", "etcdserver: rpc not supported for learner"}
@@ -60,10 +60,24 @@ def relay_call(request: RelayCall) -> RelayReply:
         except grpc.RpcError as error:
             details = error.details() or ""
             if _REPLY_TOO_LARGE_MESSAGE in details:
-                return RelayReply("too-large")
+                return RelayReply("too-large", _advise_on_large_range(request))
             return RelayReply("failed", details, error.code().name)
 
     return RelayReply("answered", b64encode(response).decode())
+
+
+def _advise_on_large_range(request: RelayCall) -> str:
+    """Name the flags that would make the reply to a read smaller, or return an empty string for any other call."""
+    if request.method != _RANGE_METHOD:
+        return ""
+
+    read = etcdrpc.RangeRequest.FromString(b64decode(request.message))
+    if not read.range_end or read.limit == 1:
+        return "to read a single value of this size, run etcdctl on a host in the VPC"
+
+    flag = "a lower --limit" if read.limit else "--limit"
+    advice = f"read fewer keys at a time, with {flag}"
+    return advice if read.keys_only else f"{advice}, or omit the values with --keys-only"
 
 
 def _probe_member(channel: grpc.Channel, *, needs_quorum: bool) -> RelayReply | None:

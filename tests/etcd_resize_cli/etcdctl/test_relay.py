@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -22,8 +21,6 @@ from etcd_resize_cli.etcdctl.relay import Call, CallError, Relay
 from tests.support.account.clusters import create_account
 from tests.support.account.services import build_error
 from tests.support.fakes.clock import FakeClock
-
-from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 
 MEMBERS = ["a", "b", "c"]
 GET = Call("/etcdserverpb.KV/Range", b"key", "", lambda: 30.0)
@@ -173,23 +170,12 @@ def test_defragmentation_is_not_sent_if_etcdctl_gives_up_during_the_test_reads()
         proxy.relay.forward_call(["a"], call)
 
 
-@pytest.mark.parametrize(
-    ("fields", "flags"),
-    [
-        ({"range_end": b"b"}, ["--limit", "--keys-only"]),
-        ({"range_end": b"b", "keys_only": True, "revision": 2**40}, ["--limit"]),
-        ({"range_end": b"\0", "limit": 257}, ["lower --limit", "--keys-only"]),
-        ({"range_end": b"b", "limit": 100_000, "keys_only": True}, ["lower --limit"]),
-        ({"range_end": b"b", "limit": 1}, ["VPC"]),
-        ({}, ["VPC"]),
-    ],
-)
-def test_advice_for_a_large_range_fits_the_request(fields: dict[str, object], flags: list[str]) -> None:
-    message = etcdrpc.RangeRequest(key=b"@\x01" * 100, **fields).SerializeToString()
+@pytest.mark.parametrize("advice", ["use a lower --limit", ""])
+def test_large_range_gets_the_advice_of_the_proxy_function_and_the_page(advice: str) -> None:
+    failure = ScriptedProxy(RelayReply("too-large", advice)).read_failure(GET)
 
-    failure = ScriptedProxy(RelayReply("too-large")).read_failure(replace(GET, message=message))
-
-    assert re.findall(r"(?:lower )?--[a-z-]+|VPC", str(failure)) == flags
+    assert f"{advice}. See etcd-resize help etcdctl#read-many-keys" in str(failure)
+    assert "--keys-only" not in str(failure)
 
 
 @pytest.mark.parametrize(

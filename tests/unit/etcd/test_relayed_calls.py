@@ -5,15 +5,20 @@ The command sends an unsent call to the next member, so a wrong report would app
 
 from __future__ import annotations
 
+import re
+from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from threading import Event
 
 import grpc
 import pytest
 
-from etcd_resize.etcd.proxy_operations import RelayCall, RelayReply
+from etcd_resize.etcd.proxy_operations import MAX_RELAYED_BYTES, RelayCall, RelayReply
 from etcd_resize.proxy import relay
+
+from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 
 TIMEOUT_MESSAGE = "etcdserver: request timed out"
 
@@ -28,6 +33,7 @@ class StubMember:
         self._server = grpc.server(ThreadPoolExecutor(2))
         self._add_method("etcdserverpb.Cluster", "MemberList", self._list_members)
         self._add_method("etcdserverpb.KV", "Put", self._put)
+        self._add_method("etcdserverpb.KV", "Range", lambda *_: bytes(MAX_RELAYED_BYTES + 1))
         self._port = self._server.add_insecure_port("127.0.0.1:0")
         self._server.start()
 
@@ -82,3 +88,27 @@ def test_frozen_member_gets_no_write(member: StubMember, monkeypatch: pytest.Mon
 
     assert reply.outcome == "unreachable"
     assert member.writes == 0
+
+
+@pytest.mark.parametrize(
+    ("fields", "flags"),
+    [
+        ({"range_end": b"b"}, ["--limit", "--keys-only"]),
+        ({"range_end": b"b", "keys_only": True, "revision": 2**40}, ["--limit"]),
+        ({"range_end": b"\0", "limit": 257}, ["lower --limit", "--keys-only"]),
+        ({"range_end": b"b", "limit": 100_000, "keys_only": True}, ["lower --limit"]),
+        ({"range_end": b"b", "limit": 1}, ["VPC"]),
+        ({}, ["VPC"]),
+    ],
+)
+def test_advice_for_a_large_range_fits_the_request(
+    member: StubMember, fields: dict[str, object], flags: list[str]
+) -> None:
+    message = b64encode(etcdrpc.RangeRequest(key=b"a", **fields).SerializeToString()).decode()
+
+    reply = relay.relay_call(
+        replace(member.build_put_request(), method="/etcdserverpb.KV/Range", message=message)
+    )
+
+    assert reply.outcome == "too-large"
+    assert re.findall(r"(?:lower )?--[a-z-]+|VPC", reply.text) == flags
