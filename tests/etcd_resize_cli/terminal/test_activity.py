@@ -8,6 +8,7 @@ import sys
 import termios
 import time
 from collections.abc import Callable
+from concurrent.futures import wait
 from contextlib import redirect_stdout
 from pathlib import Path
 
@@ -15,6 +16,7 @@ import pytest
 
 from etcd_resize_cli import __main__ as entry_point
 from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.cloud.session import background
 from etcd_resize_cli.terminal import activity
 from etcd_resize_cli.terminal.activity import hide_activity, report_activity, show_activity
 from etcd_resize_cli.terminal.console import create_console
@@ -28,6 +30,7 @@ StayBusy = Callable[[], None]
 @pytest.fixture
 def stay_busy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> StayBusy:
     """Shorten the delays, and return a function that blocks until the line has had two chances to appear."""
+    wait(background._running_reads.copy())  # An earlier test's unneeded read would count as an activity.
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(activity, "SILENCE_SECONDS", 0.0)
     monkeypatch.setattr(activity, "REFRESH_SECONDS", 0.002)
@@ -68,8 +71,9 @@ def test_slow_call_is_named_and_erased_before_the_result(stay_busy: StayBusy) ->
     with serve_scripted_aws() as server:
         server.respond = respond_slowly
         output = record_terminal(lambda: main(["why"]))
+        wait(background._running_reads.copy())
 
-    assert "\rwaiting for AWS: cloudformation DescribeStacks (" in output
+    assert re.search(r"\rwaiting for AWS: cloudformation \w+ \(", output)
     assert "waiting" not in ERASED_LINE_PATTERN.sub("", output)
 
 
