@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.manual.search import MAX_LISTED_PAGES, format_matches, search_manual
+from etcd_resize_cli.manual.search import MAX_LISTED_PAGES, search_manual
 from etcd_resize_cli.manual.topics import Manual
 from tests.support.checkout.doc_pages import read_command_blocks
 
@@ -66,18 +66,40 @@ def test_python_without_sqlite_still_suggests_a_topic(
     assert "cannot search" in message
 
 
-def test_heading_ranks_above_text_and_the_changelog_comes_last() -> None:
+@pytest.mark.parametrize(
+    ("question", "topic"),
+    [
+        ("why is my deployment stuck", "stuck-deployment"),
+        ("how do I restore a backup", "restore"),
+        ("My wretched certificate is about to expire!", "expiring-certificate"),
+        ("can I use it with terraform?", "deployment-tools"),
+        ("third zone", "networks"),
+        ("rename domain", "networks"),
+        ("encrypted at rest", "security"),
+    ],
+)
+def test_question_finds_its_page(question: str, topic: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", *question.split()]) == 0
+    found_topics = PRINTED_TOPIC_PATTERN.findall(capsys.readouterr().out)
+    assert topic in [found.partition("#")[0] for found in found_topics]
+
+
+def test_heading_ranks_above_text() -> None:
     pages = {
-        "CHANGELOG.md": "# Changelog\n\n## Leases\n\nA lease, and another lease.",
-        "docs/guides/first.md": "# First\n\nThis mentions a lease.",
-        "docs/guides/second.md": "# Second\n\n## Leases\n\nThey expire.",
-        "docs/guides/third.md": "# Third\n\nThis has another subject.",
+        "first.md": "# First\n\n## Keys\n\nLeases expire.",
+        "second.md": "# Second\n\n## Leases\n\nKeys expire.",
     }
-    assert list_found_paths(pages, "lease") == [
-        "docs/guides/second.md",
-        "docs/guides/first.md",
-        "CHANGELOG.md",
-    ]
+    assert list_found_paths(pages, "lease") == ["second.md", "first.md"]
+
+
+def test_phrase_ranks_above_its_words_and_these_above_one_word() -> None:
+    pages = {
+        "one.md": "# Title\n\nA lease ends.",
+        "both.md": "# Title\n\nA lease, expired.",
+        "phrase.md": "# Title\n\nAn expired lease.",
+        "none.md": "# Title\n\nA key stays.",
+    }
+    assert list_found_paths(pages, "my expired lease") == ["phrase.md", "both.md", "one.md"]
 
 
 def test_link_counts_by_its_label_and_not_by_its_address() -> None:
@@ -86,17 +108,29 @@ def test_link_counts_by_its_label_and_not_by_its_address() -> None:
     assert list_found_paths(pages, "snapshot") == ["docs/snapshots.md"]
 
 
-def test_pages_beyond_the_limit_are_only_named() -> None:
-    manual = Manual({f"page{number}.md": "# Title\n\nA lease." for number in range(MAX_LISTED_PAGES + 1)})
-    *_, last_line = format_matches(manual, search_manual(manual, "lease"))
-    assert last_line.strip() == f"Further topics: page{MAX_LISTED_PAGES}"
-
-
-@pytest.mark.parametrize("words", ['"lease', "lease*", "(lease", "-lease", "lease: NOT", "lease\udcff"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        '"lease',
+        "lease*",
+        "(lease",
+        "-lease",
+        "lease: NOT",
+        "NEAR( ^lease AND",
+        "lease\udcff",
+        "¿qué lease 租约?",
+    ],
+)
 def test_no_input_is_an_operator_of_the_query(words: str) -> None:
     assert list_found_paths({"page.md": "# Title\n\nA lease does not last."}, words) == ["page.md"]
 
 
-@pytest.mark.parametrize("words", ["", "*", "_", "lease zebra"])
-def test_search_finds_nothing_unless_a_section_has_all_words(words: str) -> None:
-    assert list_found_paths({"page.md": "# Title\n\nA lease.\n\n## Zebra\n"}, words) == []
+@pytest.mark.parametrize("words", ["*", "_ ?", '""', "zebra giraffe", "租约", "\u19b0"])
+def test_question_without_a_known_word_gets_one_message(
+    words: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["help", words]) == 1
+    assert capsys.readouterr() == (
+        "",
+        f"there is no topic {words}. Run etcd-resize help to list all topics\n",
+    )
