@@ -27,6 +27,9 @@ from botocore.awsrequest import AWSResponse
 from botocore.httpsession import URLLib3Session
 from urllib3 import HTTPResponse
 
+from etcd_resize_cli.__main__ import main as run_command
+from etcd_resize_cli.cloud.cloudformation import stacks
+
 LATENCY_SECONDS = 0.05
 IDLE_SECONDS, IDLE_CPU_SECONDS = 0.06, 0.001
 """A process is waiting for its calls if it uses no more than the second time of a core within the first."""
@@ -35,8 +38,9 @@ VOLATILE_PATTERN = re.compile(
     r"|etcd-resize-[0-9a-f-]{36}"
     r"|\b1\d{9,18}(?:\.\d+)?\b"
     r"|\d{4}-\d\d-\d\dT[\d%A:.]+Z"
+    r'|"timeout_seconds": [\d.]+'
 )
-"""The parts of a request that differ between two runs: IDs of runs, request tokens, and times."""
+"""The parts of a request that differ between two runs: IDs of runs, request tokens, times and timeouts."""
 ACTION_PATTERN = re.compile(r"\bAction=(\w+)")
 
 
@@ -51,7 +55,7 @@ class Recording:
     variables: dict[str, str]
     """The environment variables that point the command at the playground."""
     started_at: float
-    """The time at which each run starts. The age of the stack's events decides how many of them a command reads."""
+    """The start of the recording. The age of the stack's events decides how many of them a command reads."""
     responses: dict[str, tuple[int, dict[str, str], str]] = field(default_factory=dict)
     """The status, the headers and the body in Base64, by the result of ``identify_request``."""
 
@@ -173,15 +177,15 @@ def wait_for_network(_operation: str) -> None:
 
 
 def _run_command(recording: Recording, arguments: list[str]) -> int:
-    """Run the command at the recording's time, and return its exit status."""
-    read_clock = time.time
-    age = read_clock() - recording.started_at
+    """Run the command, and return its exit status. The stack's events count as recent if they were so at first."""
+    recent_seconds = stacks.RECENT_EVENT_SECONDS + time.time() - recording.started_at
 
-    with patch.dict(os.environ, recording.variables), patch.object(time, "time", lambda: read_clock() - age):
-        from etcd_resize_cli.__main__ import main as run_command  # noqa: PLC0415 - it must see this clock
-
-        with patch.object(sys, "argv", ["etcd-resize", *arguments]):
-            return run_command()
+    with (
+        patch.dict(os.environ, recording.variables),
+        patch.object(stacks, "RECENT_EVENT_SECONDS", recent_seconds),
+        patch.object(sys, "argv", ["etcd-resize", *arguments]),
+    ):
+        return run_command()
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
