@@ -19,7 +19,8 @@ from bench.growth.methods import (
 from etcd_resize.certificates.authority import CA_DOCUMENT
 from etcd_resize.certificates.pki import CaKeyPair
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import ClusterView, Member
 from playground.host.waiting import wait_until
 from playground.load.client_bundle import get_bucket_name
 from playground.load.observer import has_healthy_voters

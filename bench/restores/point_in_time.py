@@ -33,8 +33,9 @@ from bench.restores.prefix_restore import (
 )
 from bench.snapshots.snapshot_check import write_keys
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import HEALTH_KEY, build_client_url
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.records import State, StoredSettings
+from etcd_resize.model.urls import build_client_url
 from etcd_resize.planning.recovery.prefix_restore import compute_range_end
 from playground.host import tools
 from tests.support.fakes.builders.events import STATE_PREFIX

@@ -33,9 +33,10 @@ from typing import Any
 from bench.figures.results import MEGABYTES_PER_VCPU, PROVIDER_MEGABYTES
 from bench.figures.sampling import compute_spread, format_spread, rotate_for_round
 from bench.snapshots.snapshot_check import TRANSACTION_KEYS, write_keys
-from etcd_resize.model.membership import Identity, build_client_url
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.model.urls import build_client_url
 from etcd_resize.planning.recovery.prefix_restore import compute_range_end
 from playground.host import tools
 from playground.host.threads import StoppableThread

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bench.growth import clients
 from bench.growth.rounds import STACK_PARAMETERS
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
 from playground.load.client_bundle import load_no_bundle

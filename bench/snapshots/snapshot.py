@@ -29,7 +29,7 @@ from etcd_resize.etcd.client import EtcdClient, create_client
 from etcd_resize.etcd.client.maintenance import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.etcd.proxy_operations import EtcdAccess, ProxyEvent, StoreSnapshot
 from etcd_resize.model.formats.serialization import to_dict, to_json
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from playground.host import tools
 from playground.host.waiting import wait_until

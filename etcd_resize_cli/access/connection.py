@@ -14,7 +14,7 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 from botocore.exceptions import ClientError
 
 from etcd_resize.model.certificates.pem import have_same_certificates, normalize_blocks
-from etcd_resize.model.membership import parse_host
+from etcd_resize.model.urls import parse_host
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, FolderStore
 from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack

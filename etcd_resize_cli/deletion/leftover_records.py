@@ -22,7 +22,7 @@ from etcd_resize.aws.queries import (
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.dns import DnsRecord, MemberNames, get_record_values
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.planning.network.dns import find_member_records
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack

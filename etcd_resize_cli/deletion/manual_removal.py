@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.formats.text import format_command
-from etcd_resize.model.membership import PEER_PORT, build_client_url
 from etcd_resize.model.records import State
+from etcd_resize.model.urls import PEER_PORT, build_client_url
 from etcd_resize.planning.health.assessment import Quorum
 from etcd_resize.planning.network.advertised_urls import select_remote_urls
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack

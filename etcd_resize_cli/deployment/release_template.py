@@ -21,7 +21,7 @@ from etcd_resize.cloudformation.member_spec import build_member_spec
 from etcd_resize.cloudformation.request import parse_stored_settings
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, userdata
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.planning.rules import find_volume_size_error
 from etcd_resize_cli import release_files
 from etcd_resize_cli.command_line.input_files import read_small_file

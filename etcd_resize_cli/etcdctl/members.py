@@ -8,8 +8,8 @@ from contextlib import suppress
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.model.membership import parse_host
 from etcd_resize.model.records import State
+from etcd_resize.model.urls import parse_host
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.s3.stored_state import read_state
 from etcd_resize_cli.cloud.session.account import Account

@@ -17,8 +17,8 @@ from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.health.report import (
     StoredMember,
 )
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import UNREACHABLE, InstanceStatus
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.recovery.request import NO_EFFECT
 from etcd_resize.planning.health.assessment import SILENCE_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack

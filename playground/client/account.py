@@ -21,7 +21,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
 
-from etcd_resize.model.membership import parse_host
+from etcd_resize.model.urls import parse_host
 from etcd_resize_cli.cloud.cloudformation.stack_failures import iter_operation_start_times_and_failures
 from playground.host import tools
 from playground.host.addresses import FIRST_SUBNET_BY_REGION, OBSERVER_USER_AGENT

@@ -21,7 +21,9 @@ from typing import Any
 from rich.console import Console
 
 from etcd_resize.certificates import pki
-from etcd_resize.model.membership import Credentials, Identity, build_client_url
+from etcd_resize.model.credentials import Credentials
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.urls import build_client_url
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground

@@ -22,7 +22,8 @@ from typing import Any, Self
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.model.membership import ClusterView, Credentials, Member, format_hex_id
+from etcd_resize.model.credentials import Credentials
+from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from playground.client.account import SERVER_HOST, PlaygroundError, extract_parameters
 from playground.client.local import Playground
 from playground.demo.progress import describe_health, format_event

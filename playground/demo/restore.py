@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 
 from rich.console import Console
 
-from etcd_resize.model.membership import HEALTH_KEY
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground

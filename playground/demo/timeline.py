@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any
 
-from etcd_resize.model.membership import ClusterView, Member, parse_host
+from etcd_resize.model.membership import ClusterView, Member
+from etcd_resize.model.urls import parse_host
 from playground.load.observer import get_member_role
 
 

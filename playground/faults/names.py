@@ -16,7 +16,8 @@ from enum import Enum
 
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.dns import DnsRecord, get_record_key, get_record_values
-from etcd_resize.model.membership import Member, parse_host
+from etcd_resize.model.membership import Member
+from etcd_resize.model.urls import parse_host
 from playground.client.account import PlaygroundError
 from playground.faults.world import FaultWorld
 

@@ -10,7 +10,7 @@ from typing import TypeAlias
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CLIENT_BUNDLE_PREFIX
-from etcd_resize.model.membership import Credentials
+from etcd_resize.model.credentials import Credentials
 from playground.client.local import Playground
 
 ClientBundleLoader: TypeAlias = Callable[[], Credentials | None]

@@ -14,7 +14,7 @@ import grpc
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import client as gateway
-from etcd_resize.model.membership import is_tls
+from etcd_resize.model.urls import is_tls
 from playground.load.client_bundle import ClientBundleLoader, load_no_bundle
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable

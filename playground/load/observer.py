@@ -14,7 +14,8 @@ from typing import Any, Literal, NamedTuple
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, Health, Member, build_client_url, is_tls
+from etcd_resize.model.membership import ClusterView, Health, Member
+from etcd_resize.model.urls import build_client_url, is_tls
 from playground.host.threads import StoppableThread
 from playground.load.client_bundle import ClientBundleLoader, load_no_bundle
 

@@ -17,7 +17,8 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, build_client_url
+from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.urls import build_client_url
 from playground.client.account import (
     CAPABILITIES,
     DeploymentResult,

@@ -14,8 +14,8 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws.apis import LambdaFunction
 from etcd_resize.etcd.proxy_client import ProxyClient
+from etcd_resize.model.credentials import Credentials
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
-from etcd_resize.model.membership import Credentials
 from etcd_resize_cli.errors import CommandError
 from playground.client.account import PlaygroundError
 from playground.host import tools

@@ -21,7 +21,7 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance import healing
 from etcd_resize.maintenance.report.results import HealthCheck
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.replacement import MEMBER_NUMBERS
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.replacement.markers import build_replacement_parameter

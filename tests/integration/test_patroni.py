@@ -13,8 +13,9 @@ import pytest
 import yaml
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import Identity, build_peer_url
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.model.urls import build_peer_url
 from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.checkout.doc_pages import read_command_blocks, read_patroni_samples

@@ -15,7 +15,7 @@ import pytest
 from etcd_resize import entry
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.handlers import health, maintenance, provider
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from playground.host.tools import ROOT
 from tests.support.fakes.builders.events import FUNCTION_ARN, build_event, build_member_properties
 

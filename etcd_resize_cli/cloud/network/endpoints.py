@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from etcd_resize.model.membership import is_ip_address, parse_host
+from etcd_resize.model.urls import is_ip_address, parse_host
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 
 CHANGING_ADDRESSES_WARNING = (

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network, collapse_addresses
 from typing import Any, Literal
 
-from etcd_resize.model.membership import CLIENT_PORT
+from etcd_resize.model.urls import CLIENT_PORT
 from etcd_resize_cli.templates import TemplateEvaluator
 
 SECURITY_GROUP_TYPE = "AWS::EC2::SecurityGroup"

@@ -14,7 +14,9 @@ from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics
 from etcd_resize.maintenance.report.results import HealthCheck, Observations
 from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.maintenance.report.warnings import MAX_SNAPSHOT_AGE_INTERVALS, compute_max_snapshot_age
-from etcd_resize.model.membership import ClusterView, DesiredMember, Health, Identity, Member, VoterCheck
+from etcd_resize.model.identity import DesiredMember, Identity
+from etcd_resize.model.membership import ClusterView, Health, Member
+from etcd_resize.model.probes.endpoints import VoterCheck
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize_cli.stack_parameters import StackParameters
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.formats.versions import parse_minor_version
 from etcd_resize.model.health.report import HealthReport
-from etcd_resize.model.membership import is_ip_address, parse_host
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import ADVERTISED_NAME
+from etcd_resize.model.urls import is_ip_address, parse_host
 from etcd_resize.planning.health.comparison import SPLIT_HELP
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment.messages.change_set_summary import find_replaced_member_numbers

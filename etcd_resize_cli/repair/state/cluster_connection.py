@@ -13,9 +13,10 @@ from etcd_resize.cloudformation.request import parse_setting
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient, ProxyGateway
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.credentials import Credentials, User
 from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Credentials, DesiredMember, User
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.rules import choose_snapshot_source
 from etcd_resize_cli.access import bundles, connection

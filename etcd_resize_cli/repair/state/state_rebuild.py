@@ -12,7 +12,8 @@ from etcd_resize.cloudformation.request import Settings
 from etcd_resize.etcd import releases
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.etcd_options import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.identity import DesiredMember
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import ManagedMember, MemberRecord, State
 from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize_cli.errors import CommandError

@@ -17,7 +17,7 @@ from etcd_resize.instance import base_user_data
 from etcd_resize.model.aws.stack_status import WayOut
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.serialization import from_dict, parse_json_object, to_dict
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.records import MemberRecord, State, StoredSettings, get_member_record_key
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session.account import Account

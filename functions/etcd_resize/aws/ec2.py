@@ -34,7 +34,7 @@ from etcd_resize.model.aws.instances import (
     ImageDescription,
 )
 from etcd_resize.model.formats.text import format_command
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.plan import format_replacement_remedy
 
 _PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")

@@ -24,7 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.certificates.pem import extract_blocks, normalize_blocks
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.planning.access.ca_constraints import CaConstraints
 from etcd_resize.planning.access.clients import MAX_REVOKED_CERTIFICATES
 

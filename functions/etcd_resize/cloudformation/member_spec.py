@@ -16,8 +16,9 @@ from etcd_resize.etcd.tuning import (
     build_settings_for_many_clients,
 )
 from etcd_resize.instance import userdata
-from etcd_resize.model.membership import Identity, build_metrics_url
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import ADVERTISED_NAME, EtcdSource, MemberSpec
+from etcd_resize.model.urls import build_metrics_url
 
 
 class TrustSource(Protocol):

@@ -26,15 +26,9 @@ from urllib.parse import SplitResult, urlsplit
 
 from etcd_resize.errors import InvalidRequest, quote_value, shorten_message
 from etcd_resize.model.formats.text import add_stack_option, escape_text
-from etcd_resize.model.membership import (
-    ClusterView,
-    Member,
-    build_client_url,
-    format_hex_id,
-    is_ip_address,
-    parse_host,
-)
+from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from etcd_resize.model.records import State
+from etcd_resize.model.urls import build_client_url, is_ip_address, parse_host
 
 LOOPBACK_RESPONSES_VARIABLE = "ANSWERS_ON_LOOPBACK"
 """The environment variable that is set when CloudFormation is emulated on the same host. Responses are then sent

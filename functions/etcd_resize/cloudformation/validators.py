@@ -14,7 +14,7 @@ from typing import Any
 
 from etcd_resize.errors import quote_value
 from etcd_resize.instance import base_user_data
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.replacement import AutomaticReplacement
 from etcd_resize.model.specs import EtcdVersion, ReleaseArchive
 

@@ -30,8 +30,9 @@ from etcd_resize.instance.agent import (
     build_stop_command,
 )
 from etcd_resize.model.aws.stack_description import build_cluster_token
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import DesiredMember, Identity, Member
+from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import (
     AddLearner,
     DisarmAlarm,

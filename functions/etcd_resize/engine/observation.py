@@ -13,8 +13,9 @@ from etcd_resize.instance.firewalls import find_firewall
 from etcd_resize.model.aws.console import shows_denied_download
 from etcd_resize.model.aws.denials import build_denial
 from etcd_resize.model.health.history import HealthHistory
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
-from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, Member, format_hex_id
+from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, DIAGNOSIS_LOG_PREFIX
 from etcd_resize.planning import resize, silence
 from etcd_resize.planning.health.causes import explain_learner, find_causes

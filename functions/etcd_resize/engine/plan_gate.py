@@ -14,7 +14,8 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Retryable, before_disruption
 from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.gate import DisruptionGate, LockHeld
-from etcd_resize.model.membership import ClusterView, Identity
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import (
     Defragment,
     Drain,

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_resize.cloudformation.request import Request
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.records import State, StoredSettings
 
 

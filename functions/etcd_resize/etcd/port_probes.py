@@ -25,10 +25,11 @@ from etcd_resize.etcd.client.connection import (
     Connection,
     TokenInterceptor,
 )
+from etcd_resize.model.credentials import Credentials, User
 from etcd_resize.model.formats.prometheus import find_integer
-from etcd_resize.model.membership import Credentials, User, is_tls
 from etcd_resize.model.probes.member_activity import V2_REQUESTS, parse_member_activity
 from etcd_resize.model.probes.port_probes import PortProbe, PortProbes
+from etcd_resize.model.urls import is_tls
 
 CONNECT_TIMEOUT_SECONDS = 3.0
 MAX_CONCURRENT_PROBES = 16

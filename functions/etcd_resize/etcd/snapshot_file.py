@@ -21,7 +21,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt
 from etcd_resize.etcd.bolt import Database, ReadAt
 from etcd_resize.model.etcd_options import MAX_REQUEST_LIMIT_BYTES
-from etcd_resize.model.membership import parse_host
+from etcd_resize.model.urls import parse_host
 
 DIGEST_BYTES = hashlib.sha256().digest_size
 _CHOOSE_ANOTHER_REMEDY = "choose another snapshot"

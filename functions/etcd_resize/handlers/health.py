@@ -59,8 +59,8 @@ from etcd_resize.model.formats.text import format_command, protect_operand
 from etcd_resize.model.health.report import HEALTHY
 from etcd_resize.model.maintenance.jobs import Job
 from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
-from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.plan import Wait
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.recovery.snapshots import SnapshotCheckResult
 
 RELEASE_LOOKUP_TIMEOUT_SECONDS = 3.0

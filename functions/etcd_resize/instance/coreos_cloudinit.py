@@ -22,8 +22,8 @@ from etcd_resize.instance.instance_files import (
     render_write_file_command,
 )
 from etcd_resize.instance.on_instance import read_program
-from etcd_resize.model.membership import get_url_scheme
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
+from etcd_resize.model.urls import get_url_scheme
 
 ETCD_UNIT = "etcd2.service"
 RESTORE_DROP_IN_PATH = f"/run/systemd/system/{ETCD_UNIT}.d/99-restore.conf"

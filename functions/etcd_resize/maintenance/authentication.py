@@ -8,9 +8,9 @@ from contextlib import suppress
 from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.model.credentials import User
 from etcd_resize.model.formats.text import format_name
 from etcd_resize.model.maintenance import maintenance_operations as operations
-from etcd_resize.model.membership import User
 from etcd_resize.planning.access import clients, users
 from etcd_resize.planning.access.users import CERTIFICATE_USER, RESCUE_USER
 

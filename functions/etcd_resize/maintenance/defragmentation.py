@@ -13,9 +13,10 @@ from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import OutOfTime
 from etcd_resize.etcd import releases
 from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import DATABASE_FILE, InstanceStatus
 from etcd_resize.model.maintenance.maintenance_operations import UpkeepResponse
-from etcd_resize.model.membership import ClusterView, Identity, Member
+from etcd_resize.model.membership import ClusterView, Member
 from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan, Wait
 from etcd_resize.planning.changes import is_change_running, is_recovery_pending
 from etcd_resize.planning.maintenance import housekeeping

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Literal, Protocol
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.membership import DesiredMember, Identity, Member, strip_member_ids
+from etcd_resize.model.identity import DesiredMember, Identity
+from etcd_resize.model.membership import Member, strip_member_ids
 
 
 class Clock(Protocol):

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from etcd_resize.model.membership import Identity, build_client_url
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.urls import build_client_url
 
 ArchiveChecksums: TypeAlias = Mapping[str, Mapping[str, str]]
 """The SHA-256 checksums of etcd's Linux archives, by version and then by architecture."""

@@ -9,6 +9,7 @@ from itertools import takewhile
 
 from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.instance_status import (
     FAILED,
     READY,
@@ -19,15 +20,7 @@ from etcd_resize.model.instance_status import (
     InstanceStatus,
     LastAnswer,
 )
-from etcd_resize.model.membership import (
-    CORRUPT_ALARM,
-    NOSPACE_ALARM,
-    ClusterView,
-    DesiredMember,
-    Identity,
-    Member,
-    format_hex_id,
-)
+from etcd_resize.model.membership import CORRUPT_ALARM, NOSPACE_ALARM, ClusterView, Member, format_hex_id
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
     AddLearner,

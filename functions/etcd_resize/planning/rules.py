@@ -17,13 +17,10 @@ from etcd_resize.model.formats.text import format_hash_comparison_command
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
     NOSPACE_ALARM,
-    PEER_PORT,
     ClusterView,
     Member,
-    build_peer_url,
     compute_quorum_size,
     format_hex_id,
-    is_tls,
 )
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
@@ -37,6 +34,7 @@ from etcd_resize.model.plan import (
     WaitCause,
     format_replacement_remedy,
 )
+from etcd_resize.model.urls import PEER_PORT, build_peer_url, is_tls
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Assessment,

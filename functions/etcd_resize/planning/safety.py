@@ -13,8 +13,9 @@ from dataclasses import dataclass, replace
 from enum import IntEnum, auto
 
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize.model.membership import CLIENT_PORT, compute_quorum_size
+from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
+from etcd_resize.model.urls import CLIENT_PORT
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
     Assessment,

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from etcd_resize.errors import shorten_message
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import (
     READY,
     RESTORE_FAILED_PREFIX,
@@ -17,7 +18,7 @@ from etcd_resize.model.instance_status import (
     InstanceStatus,
     LastAnswer,
 )
-from etcd_resize.model.membership import ClusterView, Identity
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.planning.health.causes import (
     MAX_LOG_MESSAGE_LENGTH,
     explain_failed_start,

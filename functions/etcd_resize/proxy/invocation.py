@@ -11,7 +11,8 @@ from etcd_resize.etcd import proxy_operations as operations
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import reachability
 from etcd_resize.instance.agent import AgentClient
-from etcd_resize.model.membership import ClusterView, Credentials, User
+from etcd_resize.model.credentials import Credentials, User
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.probes.port_probes import PortProbes
 from etcd_resize.proxy import snapshots

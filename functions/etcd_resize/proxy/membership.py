@@ -11,7 +11,8 @@ from collections.abc import Callable
 from etcd_resize.errors import Retryable, before_disruption
 from etcd_resize.etcd import proxy_operations as operations
 from etcd_resize.instance import agent
-from etcd_resize.model.membership import ClusterView, Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import ClusterView, Member
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.rules import can_drain_member
 from etcd_resize.planning.safety import judge_promotion, judge_removal

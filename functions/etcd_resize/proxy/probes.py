@@ -16,17 +16,12 @@ from etcd_resize.etcd import key_values
 from etcd_resize.etcd import proxy_operations as operations
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.maintenance import patroni_keys
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import (
-    HEALTH_KEY,
-    ClusterView,
-    Identity,
-    Member,
-    ProbeFailure,
-    VoterCheck,
-    format_hex_id,
-)
+from etcd_resize.model.membership import ClusterView, Member, ProbeFailure, format_hex_id
 from etcd_resize.model.plan import Clock
+from etcd_resize.model.probes.endpoints import VoterCheck
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.model.probes.port_probes import PortProbes
 from etcd_resize.planning import v2_api

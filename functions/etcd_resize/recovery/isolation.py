@@ -18,7 +18,8 @@ from etcd_resize.gate import DisruptionGate
 from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.health.divergence import Divergence, IsolationRequest
 from etcd_resize.model.health.history import HealthHistory
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.identity import DesiredMember
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.disruptions import Disruption, Effect

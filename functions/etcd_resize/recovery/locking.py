@@ -8,7 +8,7 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterPro
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery.consent import RecoveryTerms
 from etcd_resize.model.recovery.request import RecoveryRequest

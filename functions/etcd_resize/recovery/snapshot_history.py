@@ -15,8 +15,7 @@ from dataclasses import replace
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.bolt import ReadAt
-from etcd_resize.model.membership import HEALTH_KEY
-from etcd_resize.model.probes.key_values import encode_key
+from etcd_resize.model.probes.key_values import HEALTH_KEY, encode_key
 from etcd_resize.model.recovery.key_history import (
     KeyChanges,
     Overwrite,

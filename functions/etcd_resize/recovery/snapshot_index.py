@@ -12,8 +12,7 @@ from typing import TypeVar
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.bolt import ReadAt
-from etcd_resize.model.membership import HEALTH_KEY
-from etcd_resize.model.probes.key_values import GuardedWrite, LiveKey
+from etcd_resize.model.probes.key_values import HEALTH_KEY, GuardedWrite, LiveKey
 from etcd_resize.model.recovery.prefix_restore import HistoryGap, KeyCategory, RecordedTime
 from etcd_resize.planning.recovery.point_in_time import check_revision_is_in_history, choose_recorded_time
 from etcd_resize.planning.recovery.prefix_restore import (

@@ -18,8 +18,8 @@ from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.aws.stack_description import build_cluster_token
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.maintenance.adoption import PEER_NAME_CHECK
-from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import MemberRecord, State, get_member_record_key
 from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
 from etcd_resize.resources.lifecycle import EDITS_PAGE, ignore_cluster_if_gone

@@ -9,7 +9,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.model.membership import build_peer_url
+from etcd_resize.model.urls import build_peer_url
 from etcd_resize.planning.replacement.healing import HEALING_GRACE_SECONDS
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from etcd_resize.model.membership import build_client_url
+from etcd_resize.model.urls import build_client_url
 from playground.faults import clock
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox

@@ -11,7 +11,8 @@ import pytest
 
 from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.late_answers import confirm_late, read_late_refusal

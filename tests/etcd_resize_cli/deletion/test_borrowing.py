@@ -11,7 +11,7 @@ import pytest
 
 from etcd_resize.aws import PROVIDER_TAG
 from etcd_resize.model.formats.serialization import to_dict
-from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize_cli.deletion.declaration import UNKNOWN_ENDPOINTS, parse_declaration
 from tests.support.account.deletable_cluster import NAMES, DeletableCluster

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
 from tests.support.account.deletable_cluster import DeletableCluster
 from tests.support.account.late_answers import OUTDATED, confirm_late, read_late_refusal
 from tests.support.account.services.ec2 import InstanceRecord

@@ -12,7 +12,7 @@ from botocore.exceptions import EndpointConnectionError, ReadTimeoutError
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.etcd.proxy_operations import MAX_RELAYED_BYTES, RelayReply
 from etcd_resize.model.formats.serialization import to_dict
-from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize_cli.errors import FunctionTimeoutError
 from etcd_resize_cli.etcdctl.advice import DEFRAGMENTATION_NOTE, LOGIN_NOTE

@@ -19,8 +19,8 @@ from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.health.divergence import IsolationRequest
 from etcd_resize.model.health.history import HealthHistory
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.recovery.snapshot_names import is_split_snapshot
 from etcd_resize.recovery.isolation import handle_isolation_request
 from etcd_resize_cli.deployment.messages.risks import describe_data_risk

@@ -6,7 +6,8 @@ import pytest
 
 from etcd_resize.aws import PROVIDER_TAG
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
 from etcd_resize_cli.repair.planned_repairs import Repair, select_remaining_repairs
 from tests.support.account.late_answers import confirm_late, read_late_refusal
 from tests.support.account.services.ec2 import InstanceRecord

@@ -16,7 +16,9 @@ from cryptography.hazmat.primitives import serialization
 from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, Credentials, Identity
+from etcd_resize.model.credentials import Credentials
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.specs import CA_FILE, CERTIFICATE_FILE, CRL_FILE, KEY_FILE
 from playground.host.waiting import wait_until
 from tests.support.processes.etcd import ETCD_VERSION_PARAMS, EtcdProcess, require_etcd

@@ -18,17 +18,10 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.connection import Connection
 from etcd_resize.etcd.client.session import LEARNER_PROBE_TIMEOUT_SECONDS, LOADING_PROBE_TIMEOUT_SECONDS
-from etcd_resize.model.membership import (
-    UNKNOWN_MEMBER_LABEL,
-    Alarm,
-    ClusterView,
-    Identity,
-    Member,
-    build_client_url,
-    build_peer_url,
-    format_hex_id,
-)
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import UNKNOWN_MEMBER_LABEL, Alarm, ClusterView, Member, format_hex_id
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.model.urls import build_client_url, build_peer_url
 from playground.host.waiting import wait_until
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.services.etcd import FakeCluster

@@ -13,7 +13,9 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import Identity, Member, User
+from etcd_resize.model.credentials import User
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until

@@ -19,7 +19,9 @@ from etcd_resize.errors import Refused
 from etcd_resize.etcd import key_values, port_probes
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.connection import Connection, TokenInterceptor
-from etcd_resize.model.membership import CORRUPT_ALARM, ClusterView, Identity, Member, User
+from etcd_resize.model.credentials import User
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import CORRUPT_ALARM, ClusterView, Member
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning.access import users
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS

@@ -13,7 +13,8 @@ import pytest
 
 from etcd_resize.errors import LearnerBehind, Retryable
 from etcd_resize.etcd import client
-from etcd_resize.model.membership import Identity, User
+from etcd_resize.model.credentials import User
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
 from tests.support.fakes.services.in_process_proxy import create_proxy_client

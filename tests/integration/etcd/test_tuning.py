@@ -22,7 +22,7 @@ from etcd_resize.etcd.tuning import (
     build_settings_for_many_clients,
 )
 from etcd_resize.model.formats.text import format_hash_comparison_command
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until

@@ -19,7 +19,10 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance.report.results import HealthCheck
-from etcd_resize.model.membership import HEALTH_KEY, SPLIT_PROBLEM, User, build_peer_url, parse_host
+from etcd_resize.model.credentials import User
+from etcd_resize.model.membership import SPLIT_PROBLEM
+from etcd_resize.model.probes.key_values import HEALTH_KEY
+from etcd_resize.model.urls import build_peer_url, parse_host
 from etcd_resize.planning.health.trends import START_TIME_TOLERANCE_SECONDS
 from playground.host.waiting import wait_until
 from tests.support.fakes.builders import events

@@ -18,7 +18,7 @@ from etcd_resize.etcd import bolt
 from etcd_resize.etcd.client import EtcdClient, create_client
 from etcd_resize.etcd.snapshot_file import DIGEST_BYTES, iter_revision_sizes, read_snapshot_metadata
 from etcd_resize.handlers.snapshot_check import BadSnapshot, Limits, verify_snapshot
-from etcd_resize.model.membership import User
+from etcd_resize.model.credentials import User
 from etcd_resize.model.recovery.snapshots import KeyspaceSummary
 from etcd_resize.planning.access.users import compute_usage_by_prefix
 from tests.support.processes.etcd import UnmanagedCluster

@@ -16,7 +16,7 @@ import yaml
 
 from etcd_resize.instance import on_instance
 from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_join_command
-from etcd_resize.model.membership import User
+from etcd_resize.model.credentials import User
 from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.machines.containers import is_member_healthy

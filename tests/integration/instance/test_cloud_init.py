@@ -25,8 +25,8 @@ from etcd_resize.errors import Retryable
 from etcd_resize.instance import base_user_data, instance_files, userdata
 from etcd_resize.instance.agent import AgentClient, build_join_command
 from etcd_resize.instance.cloud_init import render, render_fetcher
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, UNREACHABLE, InstanceStatus
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from playground.host import tools
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until

@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.instance import base_user_data
 from etcd_resize.instance.userdata import render
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from playground.machines import rootfs
 from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.instance.cloud_init import render
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.machines import containers
 from playground.machines.network import Network

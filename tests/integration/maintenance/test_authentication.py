@@ -18,7 +18,7 @@ from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State, StoredSettings
 from playground.host.waiting import wait_until
 from playground.load import client_bundle

@@ -12,10 +12,8 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.key_values import measure_live_data, read_key_page
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.model.membership import (
-    HEALTH_KEY,
-    Member,
-)
+from etcd_resize.model.membership import Member
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.processes.etcd import (
     UnmanagedCluster,

@@ -11,7 +11,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning.v2_api import SKIP_CHECK_SETTING
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
-from etcd_resize.model.membership import Identity, build_client_url, build_peer_url
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.model.urls import build_client_url, build_peer_url
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.processes.etcd import (
     EtcdProcess,

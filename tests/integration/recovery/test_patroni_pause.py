@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import EtcdClient, create_client
-from etcd_resize.model.membership import HEALTH_KEY, User
+from etcd_resize.model.credentials import User
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.proxy.probes import read_cluster_status_and_test_voters
 from playground.host import tools
 from playground.host.waiting import wait_until

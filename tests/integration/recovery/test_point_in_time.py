@@ -17,7 +17,7 @@ import pytest
 
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.bolt import open_mmap_reader
-from etcd_resize.model.membership import HEALTH_KEY
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from playground.host.waiting import wait_until
 from tests.support.account.terminal import Terminal
 from tests.support.processes.key_history import RESTORE, Cluster, list_commands

@@ -16,7 +16,7 @@ import pytest
 
 from etcd_resize.errors import Unanswered
 from etcd_resize.etcd import key_values
-from etcd_resize.model.membership import HEALTH_KEY
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.recovery import prefix_restore, snapshot_index
 from playground.host import tools
 from playground.machines import images

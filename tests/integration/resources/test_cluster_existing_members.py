@@ -14,8 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.membership import Identity, build_client_url, build_peer_url
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.model.urls import build_client_url, build_peer_url
 from playground.host.waiting import wait_until
 from tests.support.fakes.stacks.template_edits import DELETION, ROLLBACK_CLEANUP, TemplateEditor
 from tests.support.processes.addresses import find_free_port

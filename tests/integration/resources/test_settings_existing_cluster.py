@@ -15,10 +15,8 @@ from etcd3 import etcdrpc
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client.http_probes import fetch_http_page
-from etcd_resize.model.membership import (
-    HEALTH_KEY,
-    Alarm,
-)
+from etcd_resize.model.membership import Alarm
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS
 from tests.support.processes.etcd import ETCD_VERSION_PARAMS, read_cluster_view, require_etcd
 from tests.support.processes.installers import (

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from etcd_resize.engine.services import Attributes
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from playground.client.account import DeploymentResult
 from playground.host.journal import Journal
 from playground.machines.machines import Machine

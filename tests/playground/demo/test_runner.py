@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 
-from etcd_resize.model.membership import build_client_url
+from etcd_resize.model.urls import build_client_url
 from playground.client.local import Playground
 from playground.demo import report
 from playground.demo.progress import render_dashboard

@@ -9,7 +9,7 @@ import re
 import pytest
 
 from etcd_resize.instance import userdata
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from playground.machines.process_machine import RELOCATED_PATH_PATTERN
 from playground.machines.userdata import InvalidUserData, parse_download_reference, parse_user_data

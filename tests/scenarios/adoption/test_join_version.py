@@ -9,7 +9,7 @@ import shlex
 import pytest
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.membership import User
+from etcd_resize.model.credentials import User
 from tests.support.fakes.stacks.stack import FakeStack
 
 EXISTING_MEMBERS = {"pg1": "10.9.0.1", "pg2": "10.9.0.2", "pg3": "10.9.0.3"}

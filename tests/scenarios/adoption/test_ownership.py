@@ -10,7 +10,8 @@ from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.health.split_brain import choose_reference_probe
-from etcd_resize.model.membership import ClusterView, Member, Probe
+from etcd_resize.model.membership import ClusterView, Member
+from etcd_resize.model.probes.endpoints import Probe
 from tests.support.fakes.services.etcd import SERVING, FakeGateway
 from tests.support.fakes.stacks.failure_scenarios import store_properties
 from tests.support.fakes.stacks.stack import FakeStack

@@ -11,7 +11,9 @@ from etcd_resize.errors import FAILED_DELETION_REMEDY, Refused, Unavailable
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.data_verdict import GONE, SAVED
 from etcd_resize.model.forced_deletion import VALIDITY_SECONDS, ForcedDeletion
-from etcd_resize.model.membership import HEALTH_KEY, Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.resources.deletion_snapshot import QUORUM_TIMEOUT_SECONDS
 from etcd_resize_cli.deletion.manual_steps import RESCUE_PAGE

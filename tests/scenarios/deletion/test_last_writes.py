@@ -9,7 +9,8 @@ import pytest
 
 from etcd_resize.errors import Forbidden, Refused
 from etcd_resize.model.formats.s3_uris import get_file_name
-from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
 from etcd_resize.model.recovery import snapshot_names
 from tests.support.fakes.durations import PROFILES, list_slow_cases
 from tests.support.fakes.recovery.mishaps import Mishap

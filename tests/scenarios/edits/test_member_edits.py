@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.cloudformation import get_entry_identity, get_entry_instance
 from tests.support.fakes.stacks.stack import FakeStack

@@ -19,8 +19,10 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.report.document import format_report_lines, serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.warnings import compute_max_snapshot_age
+from etcd_resize.model.credentials import User
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
-from etcd_resize.model.membership import HEALTH_KEY, Health, User, format_hex_id
+from etcd_resize.model.membership import Health, format_hex_id
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize_cli.cloud import monitoring, resource_inventory
 from etcd_resize_cli.cloud.cloudformation import stacks

@@ -17,8 +17,8 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.dns import MemberNames
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.probes.load import CpuSample, LiveData
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.services.etcd import FakeGateway

@@ -10,7 +10,8 @@ import pytest
 from etcd_resize.engine import control_loop
 from etcd_resize.engine.control_loop import POLL_INTERVAL_SECONDS, ControlLoop
 from etcd_resize.errors import GaveUp, OutOfTime
-from etcd_resize.model.membership import DesiredMember, Identity, Member
+from etcd_resize.model.identity import DesiredMember, Identity
+from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import (
     Defragment,
     DisarmAlarm,

@@ -15,7 +15,8 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.rpc_errors import call_and_translate_errors
 from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.model.membership import Member, User
+from etcd_resize.model.credentials import User
+from etcd_resize.model.membership import Member
 from etcd_resize.planning.maintenance import housekeeping
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock

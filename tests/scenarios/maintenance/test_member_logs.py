@@ -13,9 +13,9 @@ from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance import member_logs
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.maintenance import log_keys
-from etcd_resize.model.membership import Identity
 from etcd_resize_cli.release_files import load_template
 from tests.support.fakes.stacks.stack import FakeStack
 

@@ -7,7 +7,7 @@ import pytest
 from etcd_resize.errors import GaveUp, Retryable
 from etcd_resize.instance import agent
 from etcd_resize.instance.on_instance import read_program
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.stacks.certificates import TlsCluster, invoke_action
 
 REFUSAL = "refused: the disk is full or read-only"

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import REPLAY_FAILED, InstanceStatus
-from etcd_resize.model.membership import Identity
 from tests.support.fakes.recovery.recovery_steps import get_host, restore
 from tests.support.fakes.recovery.simulated_recovery import DAMAGED_DATA_OUTPUT
 from tests.support.fakes.recovery.write_ledger import WriteLedger

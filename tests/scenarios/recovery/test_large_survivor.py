@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import REPLAY_FINISHED, REPLAY_RUNNING, InstanceStatus, UploadResult
-from etcd_resize.model.membership import Identity
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.advice import follow_advice
 from tests.support.fakes.durations import Durations

@@ -17,10 +17,12 @@ from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.handlers import health
 from etcd_resize.maintenance import healing
 from etcd_resize.model.aws.instances import Ec2Status
+from etcd_resize.model.credentials import User
 from etcd_resize.model.etcd_options import ETCD_DEFAULTS
 from etcd_resize.model.formats.serialization import from_dict, to_dict
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity, Member, User
+from etcd_resize.model.membership import Member
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery.preview import LeaseSummary, RecoveryPreview, RecoverySource
 from etcd_resize.recovery import procedure

@@ -12,8 +12,10 @@ import pytest
 from etcd_resize.errors import Refused, Unreached
 from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.model.credentials import User
 from etcd_resize.model.formats.serialization import from_dict
-from etcd_resize.model.membership import Identity, Member, User
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
 from etcd_resize.model.records import REPLACING, State
 from etcd_resize.model.recovery.patroni import PatroniHandling
 from etcd_resize.model.recovery.preview import LeaseSummary, PrefixLeaseCount, RecoveryPreview

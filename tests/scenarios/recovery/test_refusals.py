@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.etcd import releases
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity
 from tests.support.account.advice import find_advice, find_offer
 from tests.support.account.terminal import Terminal, create_late_terminal
 from tests.support.fakes.recovery.mishaps import Mishap

@@ -11,8 +11,9 @@ import pytest
 
 from etcd_resize.errors import Retryable
 from etcd_resize.instance.agent import REVISION_BUMP
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import STAGING_FAILED, STAGING_RUNNING, StagingResult
-from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.membership import Member
 from etcd_resize.model.records import JOINING
 from etcd_resize.planning.recovery.staging import FREE_SPACE_MARGIN_BYTES, REVISION_ALLOWANCE
 from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS

@@ -10,7 +10,8 @@ import pytest
 from etcd_resize.errors import GaveUp, Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.planning.rules import can_drain_member
 from tests.support.fakes.builders.events import STATE_PREFIX

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Refused
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity
 from tests.support.fakes.recovery.recovery_steps import count_writes, create_stack, get_instance, repair
 from tests.support.fakes.stacks.stack import FakeStack
 

@@ -6,7 +6,7 @@ import pytest
 
 from etcd_resize.errors import Overtaken, Unfinished
 from etcd_resize.gate import DisruptionGate
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.services.etcd import FakeGateway
 from tests.support.fakes.stacks.crashes import take_over_stack_lock
 from tests.support.fakes.stacks.stack import FakeStack

@@ -11,7 +11,8 @@ from etcd_resize.engine.control_loop import ControlLoop
 from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS
 from etcd_resize.errors import Overtaken, Refused, Unanswered
 from etcd_resize.etcd.proxy_client import ProxyClient
-from etcd_resize.model.membership import Health, Identity, Member
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Health, Member
 from etcd_resize.model.plan import Plan, Wait
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.services.etcd import FakeGateway

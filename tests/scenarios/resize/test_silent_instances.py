@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import LearnerBehind, Refused, Unfinished
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import (
     INSTALLING,
     READY,
@@ -16,7 +17,6 @@ from etcd_resize.model.instance_status import (
     UNKNOWN,
     InstanceStatus,
 )
-from etcd_resize.model.membership import Identity
 from tests.support.fakes.recovery.recovery_stacks import create_damaged_stack, request_recovery
 from tests.support.fakes.services.etcd import FakeGateway
 from tests.support.fakes.stacks.stack import FakeStack

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity
 from tests.support.fakes.durations import PROFILES, SUPPORTED_PROFILES, list_slow_cases
 from tests.support.fakes.recovery.recovery_steps import count_writes, create_slow_stack
 

@@ -11,7 +11,7 @@ import pytest
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_request
 from etcd_resize.errors import Missing, Refused, Retryable, Unfinished
 from etcd_resize.handlers import health
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.cloudformation import get_entry_identity, get_entry_instance
 from tests.support.fakes.stacks.stack import FakeStack

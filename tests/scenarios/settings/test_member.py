@@ -11,7 +11,7 @@ import pytest
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.etcd.tuning import CLIENT_SETTINGS, build_settings_for_many_clients
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import MemberRecord
 from tests.support.fakes.builders import events
 from tests.support.fakes.builders.events import STATE_PREFIX, build_event, build_member_properties

@@ -16,7 +16,7 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.instance import userdata
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders.events import STACK_ID, build_event, build_member_properties
 from tests.support.fakes.stacks.stack import FakeStack
 

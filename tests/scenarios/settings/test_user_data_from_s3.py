@@ -11,7 +11,7 @@ from botocore.stub import Stubber
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import Forbidden, InvalidRequest, Refused
 from etcd_resize.instance import base_user_data
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.services.bucket import FakeBucket
 from tests.support.fakes.stacks.stack import FakeStack
 

@@ -20,7 +20,7 @@ from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateA
 from etcd_resize.cloudformation.request import TlsSettings
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Missing, Refused
 from etcd_resize.instance.userdata import RENDERERS
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.services.bucket import FakeBucket
 from tests.support.fakes.stacks.cloudformation import get_entry_instance

@@ -15,7 +15,7 @@ from cryptography.exceptions import InvalidSignature
 from etcd_resize.certificates import revocation
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.stacks.cloudformation import get_entry_instance

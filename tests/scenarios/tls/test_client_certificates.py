@@ -15,7 +15,7 @@ from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.model.certificates.client_registry import ClientRegistry, IssuedCertificate
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.access import clients
 from etcd_resize.planning.access.users import UserAccount

@@ -17,7 +17,7 @@ from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
 from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.stacks.certificates import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate

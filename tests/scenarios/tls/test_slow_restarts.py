@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.errors import Retryable
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.durations import PROFILES, list_slow_cases
 from tests.support.fakes.recovery.recovery_steps import create_slow_stack, get_host

@@ -17,7 +17,7 @@ import pytest
 
 from etcd_resize.aws.queries import build_change_batch, list_domain_records
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.membership import CLIENT_PORT
+from etcd_resize.model.urls import CLIENT_PORT
 from etcd_resize.planning.network.dns import CLIENT_CACHE_SECONDS, DNS_TTL_SECONDS
 from playground.client.local import Playground
 from playground.host.waiting import wait_until

@@ -24,7 +24,7 @@ from etcd_resize.aws.vpc import S3Endpoints
 from etcd_resize.errors import Overtaken, Refused, Retryable
 from etcd_resize.gate import LEASE_SECONDS, DisruptionGate, LockHeld, LockStore
 from etcd_resize.handlers.network import reconcile_s3_endpoints
-from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, State, StoredSettings
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.specs import RestoreSnapshot

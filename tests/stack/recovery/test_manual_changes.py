@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.membership import build_client_url
+from etcd_resize.model.urls import build_client_url
 from etcd_resize.planning.replacement.healing import HEALING_GRACE_SECONDS
 from playground.client.local import Playground
 from playground.host.waiting import wait_until

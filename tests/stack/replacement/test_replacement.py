@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.membership import build_metrics_url
+from etcd_resize.model.urls import build_metrics_url
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World

@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import create_client
-from etcd_resize.model.membership import HEALTH_KEY
-from etcd_resize.model.probes.key_values import encode_key
+from etcd_resize.model.probes.key_values import HEALTH_KEY, encode_key
 from etcd_resize.model.recovery.prefix_restore import BeginRestore
 from etcd_resize.planning.recovery.point_in_time import MARGIN_SECONDS
 from playground.client.local import Playground

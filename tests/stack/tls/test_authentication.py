@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, User
+from etcd_resize.model.credentials import User
+from etcd_resize.model.membership import ClusterView
 from playground.client.local import Playground
 from playground.host.tools import find_etcd
 from playground.load import client_bundle

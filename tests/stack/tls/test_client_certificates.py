@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.membership import Credentials
+from etcd_resize.model.credentials import Credentials
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load import client_bundle

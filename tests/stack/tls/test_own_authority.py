@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.instance import userdata
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.client.account import DeploymentResult
 from playground.client.local import Playground

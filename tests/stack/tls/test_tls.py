@@ -20,9 +20,11 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance.instance_files import AGENT_PORT
+from etcd_resize.model.credentials import Credentials
 from etcd_resize.model.events import RESPONSE_URL_SECONDS
-from etcd_resize.model.membership import Credentials, Identity, build_client_url
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import CERTIFICATE_FILE, CRL_FILE, INSTANCE_CONFIG_DIR
+from etcd_resize.model.urls import build_client_url
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load import client_bundle

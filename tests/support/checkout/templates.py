@@ -12,9 +12,7 @@ from urllib.parse import unquote
 
 import yaml
 
-from etcd_resize.model.membership import (
-    Identity,
-)
+from etcd_resize.model.identity import Identity
 from etcd_resize_cli.templates import TemplateEvaluator, TemplateLoader
 from playground.host.tools import ROOT
 from tests.support.fakes.builders import events

@@ -15,8 +15,8 @@ from pathlib import Path
 from etcd_resize.certificates import pki
 from etcd_resize.instance.agent import AgentClient, sign_command
 from etcd_resize.instance.on_instance import list_agent_programs, read_program
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity
 
 IDENTITY = Identity("etcd", "etcd-1", "127.0.0.1")
 JOIN_COMMAND = "ETCD_INITIAL_CLUSTER=etcd-1=http://127.0.0.1:2380\nETCD_INITIAL_CLUSTER_STATE={}\n"

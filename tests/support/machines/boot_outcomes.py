@@ -17,8 +17,8 @@ from etcd_resize.errors import Retryable
 from etcd_resize.instance.agent import AgentClient, build_join_command
 from etcd_resize.instance.reachability import close_error_response
 from etcd_resize.instance.userdata import render
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import FAILED, READY, InstanceStatus
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from playground.host import tools
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until

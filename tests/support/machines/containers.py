@@ -14,7 +14,7 @@ import pytest
 from etcd_resize.instance.instance_files import JOIN_FILE
 from etcd_resize.instance.reachability import close_error_response
 from etcd_resize.instance.userdata import render
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.client.local import Playground
 from playground.machines import network, rootfs

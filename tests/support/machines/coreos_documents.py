@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_resize.instance import userdata
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 
 ORIGINAL_MEMBER = MemberSpec(Identity("etcd", "instance4", "172.31.22.9"), "etcd")

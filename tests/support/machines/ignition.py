@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES

@@ -26,8 +26,8 @@ from etcd_resize.instance.agent import (
     build_stop_command,
 )
 from etcd_resize.instance.instance_files import AGENT_PORT, LIMIT_LOGS_UNIT
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, UNREACHABLE, InstanceStatus
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import CRL_FILE, INSTANCE_CONFIG_DIR, KEY_FILE, MemberSpec
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines.containers import Container

@@ -13,7 +13,8 @@ from pathlib import Path
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance.agent import REVISION_BUMP
-from etcd_resize.model.membership import Identity, User
+from etcd_resize.model.credentials import User
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery.preview import LEASES_AUTO, LeaseSummary
 from etcd_resize.model.specs import MemberSpec

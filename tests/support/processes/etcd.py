@@ -12,8 +12,10 @@ import pytest
 
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, Identity, build_client_url, build_peer_url
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.model.urls import build_client_url, build_peer_url
 from playground.host import tools
 from playground.host.processes import is_suspended
 from playground.host.waiting import wait_until

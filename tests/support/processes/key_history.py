@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from etcd_resize.model.membership import HEALTH_KEY
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.prefix_restore import PrefixRestoreRequest, format_proof_key

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from queue import SimpleQueue
 
-from etcd_resize.model.membership import PEER_PORT
+from etcd_resize.model.urls import PEER_PORT
 
 RELAYED_PEER_PORT = 12380
 """The port on which etcd must listen for its peers, while it advertises the usual one."""

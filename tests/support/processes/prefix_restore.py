@@ -14,7 +14,7 @@ from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
 from etcd_resize.engine.services import Services
 from etcd_resize.etcd.client import create_client
 from etcd_resize.model.formats.serialization import from_dict, to_dict
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.probes.key_values import encode_key
 from etcd_resize.model.records import StoredSettings
 from etcd_resize.model.recovery.prefix_restore import (

@@ -9,9 +9,10 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from etcd_resize.engine.services import Attributes, Services
-from etcd_resize.model.membership import DesiredMember, Identity, build_client_url, parse_host
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import ManagedMember, State, StoredSettings
+from etcd_resize.model.urls import build_client_url, parse_host
 from playground.machines import machines, userdata
 from playground.machines.machines import BootConditions, LaunchSpec, Machine
 from playground.machines.process_machine import ProcessMachine

@@ -18,8 +18,8 @@ from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import create_client
 from etcd_resize.instance.agent import AgentClient, build_join_command, build_stop_command
 from etcd_resize.instance.userdata import render
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import READY, InstanceStatus
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import machines

@@ -12,7 +12,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from etcd_resize.certificates import pki
-from etcd_resize.model.membership import Credentials, Identity
+from etcd_resize.model.credentials import Credentials
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import (
     CA_FILE,
     CERTIFICATE_FILE,

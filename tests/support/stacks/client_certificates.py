@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
-from etcd_resize.model.membership import Credentials
+from etcd_resize.model.credentials import Credentials
 from playground.load.connections import Connections, NoResponseError
 from playground.load.world import World
 from tests.support.checkout.doc_shell import DocShell

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import dns.resolver
 
-from etcd_resize.model.membership import parse_host
+from etcd_resize.model.urls import parse_host
 from playground.client.local import Playground
 
 LOOKUP_INTERVAL_SECONDS = 0.2

@@ -8,7 +8,8 @@ import traceback
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from etcd_resize.model.membership import DesiredMember, Identity, Member
+from etcd_resize.model.identity import DesiredMember, Identity
+from etcd_resize.model.membership import Member
 from tests.support.account.fake_account import FakeAccount
 
 PROMPT_PREFIX = "late-answer."

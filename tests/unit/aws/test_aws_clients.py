@@ -28,7 +28,7 @@ from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescript
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.health.history import HealthHistory
-from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, State
 from etcd_resize.model.recovery.snapshots import SnapshotCheckResult, SnapshotCopyRecord
 from etcd_resize.model.replacement import Outage, Outages, RefreshRecord

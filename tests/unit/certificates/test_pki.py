@@ -18,7 +18,7 @@ from cryptography.x509.verification import PolicyBuilder, Store, VerificationErr
 
 from etcd_resize.certificates import pki
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.fakes.services.bucket import FakeBucket
 from tests.support.fakes.stacks.stack import FakeStack, get_instance_public_key

@@ -22,7 +22,7 @@ from etcd_resize.cloudformation.request import (
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.etcd_options import ETCD_OPTIONS
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import StoredSettings
 from scripts.history import list_releases, read_release_files
 from scripts.interface import files

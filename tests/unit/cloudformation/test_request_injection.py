@@ -30,7 +30,7 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import userdata
 from etcd_resize.instance.userdata import RENDERERS
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 from tests.support.fakes.builders import events
 from tests.support.fakes.builders.events import build_cluster_properties, build_event, build_member_properties

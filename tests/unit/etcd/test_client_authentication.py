@@ -20,7 +20,8 @@ from etcd3 import etcdrpc
 from etcd_resize import membership_pb2 as wire
 from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import Member, User
+from etcd_resize.model.credentials import User
+from etcd_resize.model.membership import Member
 
 SNAPSHOT = bytes(512) + hashlib.sha256(bytes(512)).digest()
 ROOT = User("root", "s3cret words")

@@ -17,7 +17,7 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.http_probes import create_tls_context, fetch_http_page
-from etcd_resize.model.membership import Credentials
+from etcd_resize.model.credentials import Credentials
 
 # Test that the client reaches a member with high latency, although connecting takes several round trips.
 

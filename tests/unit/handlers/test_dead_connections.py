@@ -15,7 +15,7 @@ import pytest
 
 from etcd_resize.engine.services import create_services
 from etcd_resize.handlers import etcd_proxy
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 
 
 class ForgetfulAws(ThreadingHTTPServer):

@@ -17,7 +17,8 @@ from etcd_resize.etcd.proxy_client import BUSY_TIMEOUT_SECONDS, CHANGE_START_TIM
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
-from etcd_resize.model.membership import Credentials, Identity, User
+from etcd_resize.model.credentials import Credentials, User
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.services.etcd import FakeCluster, FakeGateway

@@ -24,9 +24,11 @@ from etcd_resize.etcd import proxy_operations
 from etcd_resize.etcd.proxy_client import ProxyClient, ProxyGateway
 from etcd_resize.handlers.etcd_proxy import ROUTES, EtcdProxy
 from etcd_resize.instance.agent import AgentClient
+from etcd_resize.model.credentials import Credentials, User
 from etcd_resize.model.formats.serialization import to_dict
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import READY, InstanceStatus
-from etcd_resize.model.membership import CORRUPT_ALARM, Credentials, Identity, User
+from etcd_resize.model.membership import CORRUPT_ALARM
 from etcd_resize.model.probes.key_values import GuardedWrite, serialize_writes
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.services.etcd import FakeCluster, FakeGateway

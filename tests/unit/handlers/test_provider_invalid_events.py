@@ -23,7 +23,7 @@ from etcd_resize.cloudformation.request import (
 )
 from etcd_resize.cloudformation.response import MAX_RESPONSE_BYTES
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders import events
 from tests.support.fakes.builders.events import (
     FUNCTION_ARN,

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from etcd_resize.instance import agent
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 
 SHORT_TIMEOUT_SECONDS = 0.5
 

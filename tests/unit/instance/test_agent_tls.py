@@ -17,7 +17,7 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import Retryable
 from etcd_resize.instance import agent
 from etcd_resize.instance.agent import AgentClient
-from etcd_resize.model.membership import Credentials
+from etcd_resize.model.credentials import Credentials
 from playground.host.waiting import wait_until
 from tests.support.fakes.instance import (
     BUCKET_URL,

@@ -30,7 +30,7 @@ from etcd_resize.instance.cloud_init import render, render_fetcher
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.instance.userdata import decode_user_data_and_strip_comments
 from etcd_resize.model.aws.console import find_failure_line
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES
 

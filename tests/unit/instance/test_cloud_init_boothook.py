@@ -13,8 +13,9 @@ import pytest
 from etcd_resize.cloudformation.member_spec import build_member_spec
 from etcd_resize.cloudformation.request import parse_stored_settings
 from etcd_resize.instance.cloud_init import render
-from etcd_resize.model.membership import PEER_PORT, Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive
+from etcd_resize.model.urls import PEER_PORT
 from tests.support.fakes.builders.events import DEFAULT_TUNING_VARIABLES, SETTINGS
 from tests.support.processes.addresses import TESTS_NETWORK
 

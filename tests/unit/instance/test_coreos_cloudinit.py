@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.coreos_cloudinit import USER_DOCUMENT_PATH
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from tests.support.machines.coreos_documents import ORIGINAL_MEMBER, ORIGINAL_USER_DATA, render_coreos_script
 

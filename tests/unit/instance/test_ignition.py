@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import ignition, instance_files
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive
 from tests.support.machines.ignition import BASE_DOCUMENT, FEDORA_SPEC, FLATCAR_SPEC
 

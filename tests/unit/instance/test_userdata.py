@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import userdata
 from etcd_resize.instance.instance_files import CONFLICTING_VARIABLES, render_etcd_environment_drop_in
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec
 
 SPEC = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd")

@@ -8,12 +8,9 @@ import pytest
 
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.health.report import ReportedMember
-from etcd_resize.model.membership import (
-    ClusterView,
-    Health,
-    Member,
+from etcd_resize.model.membership import ClusterView, Health, Member, ProbeFailure
+from etcd_resize.model.probes.endpoints import (
     Probe,
-    ProbeFailure,
     build_cluster_view,
     omit_advertised_name,
     select_newest_member_list,

@@ -9,7 +9,8 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.data_verdict import DataVerdict
-from etcd_resize.model.membership import DesiredMember, Identity, Member
+from etcd_resize.model.identity import DesiredMember, Identity
+from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Step
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery import phases  # noqa: F401 - It defines the steps of a recovery.

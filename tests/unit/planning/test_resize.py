@@ -8,21 +8,19 @@ from unittest.mock import ANY
 
 import pytest
 
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.instance_status import FAILED, INSTALLING, READY, UNKNOWN, InstanceStatus
 from etcd_resize.model.membership import (
     UNKNOWN_MEMBER_LABEL,
     Alarm,
     ClusterView,
-    DesiredMember,
     Health,
-    Identity,
     Member,
-    build_client_url,
-    build_peer_url,
     compute_quorum_size,
 )
 from etcd_resize.model.plan import AddLearner, JoinCommand, ProtectInstance, Refuse, StartEtcd, Wait
 from etcd_resize.model.probes.peer_links import PeerLinks
+from etcd_resize.model.urls import build_client_url, build_peer_url
 from etcd_resize.planning.resize import (
     DEAD_MEMBER_SECONDS,
     LEARNER_START_TIMEOUT_SECONDS,

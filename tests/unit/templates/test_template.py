@@ -30,8 +30,10 @@ from etcd_resize.maintenance.report.metrics import (
 from etcd_resize.maintenance.report.results import Observations
 from etcd_resize.maintenance.report.verdict import build_report
 from etcd_resize.model.etcd_options import STACK_MANAGED_VARIABLES
-from etcd_resize.model.membership import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, VoterCheck
+from etcd_resize.model.membership import ClusterView, Health, Member
+from etcd_resize.model.probes.endpoints import VoterCheck
 from etcd_resize.model.records import State
+from etcd_resize.model.urls import METRICS_PORT, PEER_PORT
 from etcd_resize.planning.maintenance.check_memory import NEW_STACK_MB
 from etcd_resize_cli.templates import TemplateEvaluator
 from playground.host.tools import ROOT

@@ -16,9 +16,10 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import CannotJoin, InvalidRequest, Problem, Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.instance.userdata import RENDERERS
-from etcd_resize.model.membership import ClusterView, Member, is_tls
+from etcd_resize.model.membership import ClusterView, Member
 from etcd_resize.model.probes.port_probes import PortProbes
 from etcd_resize.model.records import State
+from etcd_resize.model.urls import is_tls
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.adoption import existing_cluster as decisions
 from etcd_resize.planning.adoption import join_version

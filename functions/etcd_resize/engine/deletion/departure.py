@@ -12,13 +12,9 @@ from etcd_resize.aws import call_with_retries
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyGateway
-from etcd_resize.model.membership import (
-    HEALTH_KEY,
-    NOSPACE_ALARM,
-    ClusterView,
-    format_hex_id,
-)
+from etcd_resize.model.membership import NOSPACE_ALARM, ClusterView, format_hex_id
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Clock
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.specs import CRL_ETCD_KEY
 
 DISARM_TIMEOUT_SECONDS = 10.0

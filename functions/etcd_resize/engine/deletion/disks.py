@@ -12,8 +12,8 @@ from etcd_resize.engine.recovery.failed_calls import is_outage
 from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused, Retryable
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.planning.deletion.deletion_plan import Upload
 from etcd_resize.planning.deletion.stakes import DiskReading, describe_unreadable_disk

@@ -14,8 +14,8 @@ from etcd_resize.engine.recovery.failed_calls import RETRY_INTERVAL_SECONDS, ret
 from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.errors import OutOfTime, Overtaken, Refused, Retryable, Unfinished
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.plan import WAIT_LOG_PREFIX
 from etcd_resize.model.records import DeletionStop
 from etcd_resize.model.recovery import snapshot_names

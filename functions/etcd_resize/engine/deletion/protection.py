@@ -33,7 +33,7 @@ from etcd_resize.errors import (
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.data_verdict import DataVerdict
 from etcd_resize.model.dns import MemberNames
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.records import (
     DeletionStop,
     ManagedMember,

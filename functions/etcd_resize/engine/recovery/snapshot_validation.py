@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from etcd_resize.cloudformation.request import MAX_CLUSTER_SIZE, Settings
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary, RecoverySource

@@ -18,11 +18,8 @@ from etcd_resize.etcd.client.rpc_errors import (
     describe_rpc_error,
     unwrap_rpc_error,
 )
-from etcd_resize.model.membership import (
-    Credentials,
-    User,
-    is_tls,
-)
+from etcd_resize.model.credentials import Credentials, User
+from etcd_resize.model.urls import is_tls
 
 PROBE_TIMEOUT_SECONDS = 1.5
 """How long a member may take to respond to a probe. An election takes about one second."""

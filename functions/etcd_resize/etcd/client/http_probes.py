@@ -16,13 +16,11 @@ from etcd_resize.etcd.client.connection import (
     PROBE_TIMEOUT_SECONDS,
 )
 from etcd_resize.etcd.client.session import ClusterSession
-from etcd_resize.model.membership import (
-    Credentials,
-    Member,
-    is_tls,
-)
+from etcd_resize.model.credentials import Credentials
+from etcd_resize.model.membership import Member
 from etcd_resize.model.probes.member_activity import MemberActivity, parse_member_activity
 from etcd_resize.model.probes.member_metrics import MemberMetrics, parse_member_metrics
+from etcd_resize.model.urls import is_tls
 
 MAX_PAGE_BYTES = 4 * 1024**2
 """The most that is read of a member's HTTP response. The page of metrics has about 160 KB."""

@@ -9,11 +9,8 @@ import etcd3
 import grpc
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused, Retryable
-from etcd_resize.model.membership import (
-    TIMEOUT_PROBLEM,
-    TLS_PROBLEM_PREFIX,
-    User,
-)
+from etcd_resize.model.credentials import User
+from etcd_resize.model.membership import TIMEOUT_PROBLEM, TLS_PROBLEM_PREFIX
 
 _T = TypeVar("_T")
 

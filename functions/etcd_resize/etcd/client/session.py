@@ -27,15 +27,11 @@ from etcd_resize.etcd.client.rpc_errors import (
     diagnose_auth_error,
     needs_login,
 )
+from etcd_resize.model.credentials import Credentials, User
 from etcd_resize.model.health.split_brain import choose_reference_probe, list_outsiders, mask_other_clusters
-from etcd_resize.model.membership import (
-    TIMEOUT_PROBLEM,
-    ClusterView,
-    Credentials,
-    Member,
+from etcd_resize.model.membership import TIMEOUT_PROBLEM, ClusterView, Member, ProbeFailure
+from etcd_resize.model.probes.endpoints import (
     Probe,
-    ProbeFailure,
-    User,
     build_cluster_view,
     build_probe,
     get_probe_failure,

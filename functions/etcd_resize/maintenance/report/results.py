@@ -12,16 +12,12 @@ from etcd_resize.model.certificates.certificate_fields import AuthorityExpiry
 from etcd_resize.model.certificates.client_registry import ClientRegistry
 from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.health.report import ReportedMember
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.maintenance.jobs import Job
-from etcd_resize.model.membership import (
-    ClusterView,
-    DesiredMember,
-    Identity,
-    Member,
-    VoterCheck,
-)
+from etcd_resize.model.membership import ClusterView, Member
 from etcd_resize.model.plan import Step
+from etcd_resize.model.probes.endpoints import VoterCheck
 from etcd_resize.model.probes.load import LiveData
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.model.probes.peer_links import PeerLinks

@@ -30,10 +30,10 @@ from etcd_resize.model.membership import (
     ClusterView,
     Member,
     ProbeFailure,
-    VoterCheck,
     compute_quorum_size,
     format_hex_id,
 )
+from etcd_resize.model.probes.endpoints import VoterCheck
 from etcd_resize.planning.health.assessment import Quorum, assess_view
 from etcd_resize.planning.health.authorities import find_expired_ca_problem
 from etcd_resize.planning.health.causes import find_partition

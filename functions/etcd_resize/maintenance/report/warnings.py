@@ -16,7 +16,8 @@ from etcd_resize.maintenance.report.results import (
 )
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.health.report import ReportedMember
-from etcd_resize.model.membership import DesiredMember, Member
+from etcd_resize.model.identity import DesiredMember
+from etcd_resize.model.membership import Member
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize.planning.access import clients
 from etcd_resize.planning.health.authorities import find_expiring_ca_warning

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from etcd_resize.errors import Problem, Refused
-from etcd_resize.model.membership import SPLIT_PROBLEM, Member, Outsider, Probe, format_hex_id
+from etcd_resize.model.membership import SPLIT_PROBLEM, Member, Outsider, format_hex_id
+from etcd_resize.model.probes.endpoints import Probe
 
 
 def are_in_different_clusters(first: Probe, second: Probe) -> bool:

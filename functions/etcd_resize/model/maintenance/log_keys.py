@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 
 LOG_FOLDER = "_logs"
 """The only folder of the stack's bucket to which an instance uploads its log."""

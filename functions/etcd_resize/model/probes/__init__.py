@@ -1,1 +1,1 @@
-"""Describe what the proxy function reads from a member: its metrics, its links, its ports and its keys."""
+"""Describe what the proxy function reads from a member: its status, its metrics, its links, its ports and its keys."""

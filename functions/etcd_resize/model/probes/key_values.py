@@ -8,6 +8,10 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
+HEALTH_KEY = "/etcd-resize/health"
+"""The only etcd key that the health report writes. Its value is the time of the report, and compaction removes the
+older values."""
+
 _WRITE_HEADER = struct.Struct(">IIq")
 """The layout of a serialized write: the length of the key, the length of the value, and the expected revision. The
 key and the value follow."""

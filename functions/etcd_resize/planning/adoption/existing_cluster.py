@@ -12,8 +12,9 @@ from etcd_resize.errors import RETRY_LATER_REMEDY, Problem
 from etcd_resize.etcd.options import format_etcd_options
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.model.formats.text import format_command
-from etcd_resize.model.membership import Member, is_tls
+from etcd_resize.model.membership import Member
 from etcd_resize.model.probes.port_probes import PortProbe, PortProbes
+from etcd_resize.model.urls import is_tls
 from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.network.advertised_urls import select_remote_urls
 from etcd_resize.planning.rules import compute_min_volume_gib

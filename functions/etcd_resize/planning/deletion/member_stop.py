@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import DesiredMember, compute_quorum_size
+from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.planning.deletion.stakes import DeletionEvidence, get_instance_id, is_named_corrupt
 
 

@@ -14,9 +14,10 @@ from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.certificates.certificate_fields import find_uncovered_names, parse_certificate_expiry
 from etcd_resize.model.dns import DnsRecord, get_record_key, get_record_values
 from etcd_resize.model.health.dns_check import ListedName, NameHistory, NameLookup
-from etcd_resize.model.membership import Identity, is_ip_address, parse_host
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import State
 from etcd_resize.model.replacement import OPPOSITE_MARKER
+from etcd_resize.model.urls import is_ip_address, parse_host
 from etcd_resize.planning.changes import is_change_running
 from etcd_resize.planning.network.dns import DNS_TTL_SECONDS, PROPAGATION_SECONDS
 

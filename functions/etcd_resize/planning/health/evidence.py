@@ -14,8 +14,9 @@ from etcd_resize.etcd.tuning import estimate_usable_memory_bytes
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.health.history import HealthHistory, MemberHistory
 from etcd_resize.model.health.report import MemberFigures
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import DATABASE_FILE, READY, WAL_FILES, InstanceStatus
-from etcd_resize.model.membership import ClusterView, Health, Identity, format_hex_id
+from etcd_resize.model.membership import ClusterView, Health, format_hex_id
 from etcd_resize.model.probes.load import ClientLoad
 from etcd_resize.model.probes.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
 from etcd_resize.planning.health.load import (

@@ -13,16 +13,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import permutations
 
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import (
-    PEER_PORT,
-    ClusterExamination,
-    ClusterView,
-    Identity,
-    format_hex_id,
-)
+from etcd_resize.model.membership import ClusterView, format_hex_id
+from etcd_resize.model.probes.endpoints import ClusterExamination
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.model.probes.peer_links import PeerLinks
+from etcd_resize.model.urls import PEER_PORT
 
 SILENCE_SECONDS = 2.5
 """A working link is never silent for this long, because etcd sends a keep-alive message every 1.7 seconds."""

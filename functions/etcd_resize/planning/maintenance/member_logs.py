@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.identity import DesiredMember
+from etcd_resize.model.membership import ClusterView
 
 
 def select_members_whose_log_to_save(

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.formats.text import format_command
-from etcd_resize.model.membership import PEER_PORT
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
+from etcd_resize.model.urls import PEER_PORT
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, Quorum, Role, join_names
 from etcd_resize.planning.health.startup import (
     PendingStart,

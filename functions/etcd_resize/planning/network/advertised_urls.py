@@ -9,8 +9,9 @@ from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
 from urllib.parse import urlsplit
 
-from etcd_resize.model.membership import ClusterView, Member, format_hex_id, is_ip_address, parse_host
+from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from etcd_resize.model.plan import Refuse
+from etcd_resize.model.urls import is_ip_address, parse_host
 
 _UNREACHABLE_TEXT = "which no other machine can reach"
 _DNS_REMEDY = "add the name to a private hosted zone"

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.bolt import ReadAt
-from etcd_resize.model.membership import HEALTH_KEY
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary
 from etcd_resize.planning.recovery import patroni

@@ -10,8 +10,9 @@ from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Refused
 from etcd_resize.instance.agent import REVISION_BUMP
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import STAGING_FAILED, STAGING_READY, InstanceStatus, StagingResult
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery.plans import SurvivingMembers

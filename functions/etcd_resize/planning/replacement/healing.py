@@ -16,7 +16,8 @@ from dataclasses import dataclass, replace
 from etcd_resize.model.aws.instances import TERMINATED, Ec2Status
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.health.divergence import Divergence
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.identity import DesiredMember
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import (
     Plan,
     RebootInstance,

@@ -13,7 +13,8 @@ from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS, StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.health.report import MemberFigures, StoredMember
-from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.identity import DesiredMember
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Refuse, Wait
 from etcd_resize.model.records import State, StoredSettings
 from etcd_resize.planning.health.assessment import assess_cluster, assess_view

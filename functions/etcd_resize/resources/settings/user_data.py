@@ -17,7 +17,7 @@ from etcd_resize.engine.stack import (
 )
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, userdata
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import (
     StoredSettings,
 )

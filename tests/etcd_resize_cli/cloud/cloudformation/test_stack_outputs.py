@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.model.dns import MemberNames
 from etcd_resize.model.formats.serialization import to_dict
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize_cli.cloud.cloudformation import stacks
 from etcd_resize_cli.errors import CommandError

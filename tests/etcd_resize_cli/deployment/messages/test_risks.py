@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.model.aws.instances import MemberInstance
-from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize.model.replacement import AutomaticReplacement
 from etcd_resize.model.specs import ADVERTISED_NAME

@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.maintenance import log_keys
-from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize_cli.__main__ import build_parser, main
 from tests.support.account.fake_account import FakeAccount
 

@@ -15,9 +15,9 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.maintenance import log_keys
-from etcd_resize.model.membership import DesiredMember
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment.release_template import get_parameter_types

@@ -13,7 +13,8 @@ import pytest
 
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.maintenance.adoption import ClientTraffic
-from etcd_resize.model.membership import CLIENT_PORT, HEALTH_KEY
+from etcd_resize.model.probes.key_values import HEALTH_KEY
+from etcd_resize.model.urls import CLIENT_PORT
 from etcd_resize.planning.adoption.old_members import compute_client_traffic
 from etcd_resize.proxy.probes import read_cluster_status_and_test_voters
 from playground.host.waiting import wait_until

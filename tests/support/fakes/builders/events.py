@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import uuid4
 
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 
 _ARN = "arn:aws:cloudformation:eu-west-1:000000000000:stack"
 STACK_ID = f"{_ARN}/etcd/4f2f7e10-0000-0000-0000-000000000000"

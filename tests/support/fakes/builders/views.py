@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from etcd_resize.model.membership import SPLIT_PROBLEM, ClusterView, DesiredMember, Health, Identity, Member
+from etcd_resize.model.identity import DesiredMember, Identity
+from etcd_resize.model.membership import SPLIT_PROBLEM, ClusterView, Health, Member
 from etcd_resize.model.probes.peer_links import PeerLinks
 from etcd_resize.planning.health.assessment import AssessedMember, Assessment, assess_view
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from etcd_resize.instance.agent import AgentClient
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.instance_status import InstanceStatus
-from etcd_resize.model.membership import Identity
 from etcd_resize.model.probes.load import CpuSample
 
 _SIGNATURE_PREFIX = "SIGNATURE="

@@ -13,7 +13,7 @@ from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescript
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.events import HistoryEntry
-from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.plan import Clock
 from tests.support.fakes.builders import events
 from tests.support.fakes.hooks import do_nothing

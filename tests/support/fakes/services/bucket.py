@@ -15,7 +15,7 @@ from etcd_resize.errors import Refused, UnusableSource
 from etcd_resize.model.certificates.client_registry import ClientRegistry
 from etcd_resize.model.dns import PublicationRecord
 from etcd_resize.model.health.history import PLANNED_RESTARTS_OBJECT_NAME, HealthHistory, PlannedRestarts
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import StoredSettings
 from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.recovery.preview import LEASES_KEEP, LeaseSummary

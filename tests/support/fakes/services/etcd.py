@@ -18,29 +18,25 @@ from etcd_resize.errors import LockedOut, Refused, Retryable, before_disruption
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client.maintenance import DEFRAGMENT_TIMEOUT_SECONDS
 from etcd_resize.etcd.client.rpc_errors import diagnose_auth_error
+from etcd_resize.model.credentials import Credentials, User
 from etcd_resize.model.health.split_brain import choose_reference_probe
 from etcd_resize.model.membership import (
     SPLIT_PROBLEM,
     TIMEOUT_PROBLEM,
     Alarm,
     ClusterView,
-    Credentials,
     Health,
     Member,
     Outsider,
-    Probe,
-    User,
-    build_client_url,
-    build_peer_url,
     compute_quorum_size,
     format_hex_id,
-    is_tls,
-    parse_host,
 )
+from etcd_resize.model.probes.endpoints import Probe
 from etcd_resize.model.probes.member_activity import MemberActivity
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.model.probes.port_probes import PortProbe, PortProbes
 from etcd_resize.model.recovery.snapshots import KeyspaceSummary
+from etcd_resize.model.urls import build_client_url, build_peer_url, is_tls, parse_host
 from tests.support.fakes.clock import FakeClock
 
 SERVING = Health(serving=True, reachable=True, version="3.5.16")

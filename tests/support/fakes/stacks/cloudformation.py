@@ -24,7 +24,7 @@ from etcd_resize.errors import EtcdResizeError, Overtaken, Unfinished
 from etcd_resize.handlers import provider
 from etcd_resize.model.aws.kms_keys import OWN_KEY_PLACEHOLDER
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.plan import Clock
 from playground.client.account import DeploymentResult
 from tests.support.fakes.builders import events

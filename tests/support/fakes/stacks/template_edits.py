@@ -20,7 +20,7 @@ from etcd_resize.cloudformation.request import (
 from etcd_resize.errors import Forbidden, Unfinished
 from etcd_resize.handlers import provider
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import ClusterResourceRecord
 from tests.support.fakes.builders import events
 from tests.support.fakes.clock import FakeClock

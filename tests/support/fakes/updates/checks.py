@@ -15,7 +15,7 @@ from cryptography.exceptions import InvalidSignature
 
 from etcd_resize.model.dns import get_record_key
 from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
-from etcd_resize.model.membership import is_ip_address, parse_host
+from etcd_resize.model.urls import is_ip_address, parse_host
 from etcd_resize_cli.diagnosis.findings import Finding
 from playground.faults.names import NameCheck, compare_records_with_voters
 from tests.support.account import advice

@@ -9,8 +9,10 @@ from functools import partial
 
 from etcd_resize.errors import EtcdResizeError, Unavailable
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.credentials import User
 from etcd_resize.model.formats.s3_uris import get_file_name
-from etcd_resize.model.membership import Identity, Member, User
+from etcd_resize.model.identity import Identity
+from etcd_resize.model.membership import Member
 from tests.support.account.services import build_error
 from tests.support.fakes.recovery.simulated_recovery import Host
 from tests.support.fakes.stacks.stack import FakeMachine

@@ -12,7 +12,7 @@ from etcd_resize.model.certificates.certificate_fields import (
     parse_certificate_expiry,
     parse_certificate_names,
 )
-from etcd_resize.model.membership import Identity
+from etcd_resize.model.identity import Identity
 from tests.support.fakes.stacks.stack import get_instance_public_key
 
 NOW = 1_795_000_000.0

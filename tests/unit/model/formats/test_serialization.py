@@ -13,10 +13,11 @@ import pytest
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import MalformedRecord, Problem
-from etcd_resize.model import membership, records
+from etcd_resize.model import credentials, membership, records
 from etcd_resize.model.certificates.client_registry import ClientRegistry
 from etcd_resize.model.formats.serialization import from_dict, json_keys, to_dict
 from etcd_resize.model.instance_status import InstanceStatus
+from etcd_resize.model.probes import endpoints
 from etcd_resize.model.recovery.preview import RecoveryPreview
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.model.recovery.snapshots import KeyspaceSummary, SnapshotCheckResult, SnapshotCopyRecord
@@ -106,9 +107,9 @@ SERIALIZED_TYPES = (
     Outages,
     RefreshRecord,
     ClientRegistry,
-    membership.ClusterExamination,
-    membership.Credentials,
-    membership.User,
+    endpoints.ClusterExamination,
+    credentials.Credentials,
+    credentials.User,
     InstanceStatus,
     RecoveryPreview,
     RecoveryRequest,

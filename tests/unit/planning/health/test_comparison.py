@@ -11,17 +11,10 @@ from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.errors import Refused
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.health.split_brain import choose_reference_probe, list_outsiders, mask_other_clusters
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.instance_status import FAILED, READY, InstanceStatus, UploadResult
-from etcd_resize.model.membership import (
-    SPLIT_PROBLEM,
-    ClusterView,
-    DesiredMember,
-    Health,
-    Identity,
-    Member,
-    Outsider,
-    Probe,
-)
+from etcd_resize.model.membership import SPLIT_PROBLEM, ClusterView, Health, Member, Outsider
+from etcd_resize.model.probes.endpoints import Probe
 from etcd_resize.model.records import LockRecord, ManagedMember, RecoveryRecord, State
 from etcd_resize.planning.health.comparison import Comparison, ComparisonInput, compare_members
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State
 from etcd_resize.model.recovery.consent import RecoveryTerms
 from etcd_resize.model.recovery.request import RecoveryRequest

@@ -8,6 +8,7 @@ import pytest
 
 from etcd_resize.model.data_verdict import GIVEN_UP, NO_NEWER, DataVerdict, Waiver
 from etcd_resize.model.health.divergence import Divergence
+from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import (
     READY,
     REPLAY_FAILED,
@@ -15,7 +16,6 @@ from etcd_resize.model.instance_status import (
     UNKNOWN,
     InstanceStatus,
 )
-from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import (
     BOOTSTRAPPING,
     IDLE,
