@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize.aws.bucket import SnapshotStore
+from etcd_resize.aws.bucket.snapshots import SnapshotStore
 from etcd_resize.aws.encryption import translate_data_errors
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.formats.s3_uris import parse_s3_uri

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from etcd_resize.aws.bucket import StateStore
+from etcd_resize.aws.bucket.state import StateStore
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.gate import DisruptionGate, LockHeld
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack

@@ -18,7 +18,8 @@ from unittest.mock import MagicMock
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws.bucket import SnapshotStore, StateStore
+from etcd_resize.aws.bucket.snapshots import SnapshotStore
+from etcd_resize.aws.bucket.state import StateStore
 from etcd_resize.maintenance.report.metrics import build_metrics
 from etcd_resize.model.formats.serialization import map_fields_to_json_keys
 from etcd_resize.model.health import report

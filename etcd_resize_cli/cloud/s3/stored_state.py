@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize.aws.bucket import StateStore
+from etcd_resize.aws.bucket.state import StateStore
 from etcd_resize.errors import Missing
 from etcd_resize.model.records import State
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack

@@ -14,7 +14,7 @@ from botocore.config import Config
 from botocore.exceptions import NoCredentialsError
 
 from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay, request_tokens
-from etcd_resize.aws.bucket import get_conflict_retry_delay
+from etcd_resize.aws.bucket.objects import get_conflict_retry_delay
 from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud.session import denials, outages
 from etcd_resize_cli.cloud.session.rate_limits import RateLimiter

@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any
 
 from etcd_resize.aws import find_instances
-from etcd_resize.aws.bucket import deserialize_member_record, serialize_member_record
+from etcd_resize.aws.bucket.state import deserialize_member_record, serialize_member_record
 from etcd_resize.aws.queries import parse_image
 from etcd_resize.cloudformation.request import omit_default_properties, parse_stored_settings
 from etcd_resize.errors import Refused, Retryable

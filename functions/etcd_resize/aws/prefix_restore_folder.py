@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from etcd_resize.aws.bucket import SnapshotStore
+from etcd_resize.aws.bucket.snapshots import SnapshotStore
 
 _CHUNK_BYTES = 1024 * 1024
 

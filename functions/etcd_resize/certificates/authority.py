@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import Any
 
-from etcd_resize.aws.bucket import KeyStore
+from etcd_resize.aws.bucket.keys import KeyStore
 from etcd_resize.certificates.lazy_import import pki
 from etcd_resize.cloudformation.request import TlsSettings
 from etcd_resize.errors import InvalidRequest, Refused

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from itertools import chain
 from typing import Any
 
-from etcd_resize.aws.bucket import SnapshotUploadStore
+from etcd_resize.aws.bucket.snapshots import SnapshotUploadStore
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import proxy_operations as operations
 from etcd_resize.etcd.client import EtcdClient

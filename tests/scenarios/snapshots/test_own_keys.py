@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from etcd_resize.aws.bucket import KeyStore
+from etcd_resize.aws.bucket.keys import KeyStore
 from etcd_resize.aws.encryption import translate_data_errors
 from etcd_resize.errors import Refused, Unavailable
 from etcd_resize.etcd.proxy_client import ProxyClient

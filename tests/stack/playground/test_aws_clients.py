@@ -16,7 +16,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.aws.bucket import Bucket, SnapshotUploadStore
+from etcd_resize.aws.bucket import Bucket
+from etcd_resize.aws.bucket.snapshots import SnapshotUploadStore
 from etcd_resize.aws.ec2 import Instances
 from etcd_resize.aws.multipart import MIN_PART_BYTES, PART_BYTES, SourceObject, copy_object
 from etcd_resize.aws.restore_folder import RestoreFolder

@@ -111,7 +111,7 @@ def speed_up_fake_stacks() -> Iterator[None]:
         patch.multiple(
             serialization, _build_decoder=_build_caching_decoder, _build_field_decoders=_build_field_decoders
         ),
-        patch("etcd_resize.aws.bucket._dump_json", _dump_json_without_indentation),
-        patch("etcd_resize.aws.bucket.parse_json_object", _cached_parse_json_object),
+        patch("etcd_resize.aws.bucket.state._dump_json", _dump_json_without_indentation),
+        patch("etcd_resize.aws.bucket.state.parse_json_object", _cached_parse_json_object),
     ):
         yield

@@ -21,7 +21,8 @@ from botocore.stub import Stubber
 from urllib3.util import connection
 
 from etcd_resize.aws.apis import LambdaFunction, Secrets, Stacks
-from etcd_resize.aws.bucket import Bucket, StateStore
+from etcd_resize.aws.bucket import Bucket
+from etcd_resize.aws.bucket.state import StateStore
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.errors import Missing, NoCapacity, Overtaken, Refused, Unanswered, Unavailable, Unreached
 from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescription

@@ -16,7 +16,9 @@ from botocore.response import StreamingBody
 from botocore.stub import ANY, Stubber
 
 from etcd_resize.aws import restore_folder
-from etcd_resize.aws.bucket import PRESIGNED_URL_SECONDS, Bucket, KeyStore, SnapshotStore
+from etcd_resize.aws.bucket import Bucket
+from etcd_resize.aws.bucket.keys import KeyStore
+from etcd_resize.aws.bucket.snapshots import PRESIGNED_URL_SECONDS, SnapshotStore
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.cloudformation.request import MAX_TIMEOUT_SECONDS
 from etcd_resize.errors import Refused

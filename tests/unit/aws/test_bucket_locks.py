@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.aws.bucket import StateStore
+from etcd_resize.aws.bucket.state import StateStore
 from etcd_resize.errors import Overtaken, Retryable
 from etcd_resize.gate import DisruptionGate, LockHeld
 from etcd_resize.model.records import State

@@ -19,7 +19,8 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.aws.bucket import Bucket, deserialize_member_record
+from etcd_resize.aws.bucket import Bucket
+from etcd_resize.aws.bucket.state import deserialize_member_record
 from etcd_resize.certificates import pki
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.certificates.issuing import ensure_function_credentials

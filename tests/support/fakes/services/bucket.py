@@ -9,7 +9,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, ClassVar
 
-from etcd_resize.aws.bucket import KeyStore, SnapshotStore, StateStore
+from etcd_resize.aws.bucket.keys import KeyStore
+from etcd_resize.aws.bucket.snapshots import SnapshotStore
+from etcd_resize.aws.bucket.state import StateStore
 from etcd_resize.aws.encryption import translate_data_errors
 from etcd_resize.errors import Refused, UnusableSource
 from etcd_resize.model.certificates.client_registry import ClientRegistry

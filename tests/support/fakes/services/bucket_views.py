@@ -11,7 +11,7 @@ from collections.abc import Iterator, MutableMapping
 from functools import lru_cache
 from typing import Any
 
-from etcd_resize.aws import bucket
+from etcd_resize.aws.bucket import state as state_store
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.records import MemberRecord, State
 from tests.support.fakes.services.s3 import FakeS3
@@ -65,7 +65,7 @@ class RecordView(DocumentView):
         return _deserialize_record(self._record_type, super().__getitem__(prefix), self._build_key(prefix))
 
     def __setitem__(self, prefix: str, record: Any) -> None:
-        super().__setitem__(prefix, bucket._dump_json(to_dict(record)))
+        super().__setitem__(prefix, state_store._dump_json(to_dict(record)))
 
     def _build_key(self, name: str) -> str:
         return f"{name}/{self._object_name}"
@@ -90,12 +90,12 @@ class MemberView(DocumentView):
     _key_pattern = r"([^/]+/)members/(.+)\.json"
 
     def __getitem__(self, identity: str) -> MemberRecord:
-        return bucket.deserialize_member_record(
+        return state_store.deserialize_member_record(
             json.loads(super().__getitem__(identity)), self._build_key(identity)
         )
 
     def __setitem__(self, identity: str, record: MemberRecord) -> None:
-        super().__setitem__(identity, bucket._dump_json(bucket.serialize_member_record(record)))
+        super().__setitem__(identity, state_store._dump_json(state_store.serialize_member_record(record)))
 
     def _build_key(self, name: str) -> str:
         return f"{name.replace('/', '/members/', 1)}.json"
