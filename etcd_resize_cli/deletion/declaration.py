@@ -8,7 +8,7 @@ from typing import Any
 
 import yaml
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, SETTINGS_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE, SETTINGS_RESOURCE_TYPE
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import list_resource_definitions
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template

@@ -19,7 +19,7 @@ from etcd_resize.aws.queries import (
     iter_stack_events,
     list_domain_records,
 )
-from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import MEMBER_RESOURCE_TYPE
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.dns import DnsRecord, MemberNames, get_record_values
 from etcd_resize.model.identity import Identity

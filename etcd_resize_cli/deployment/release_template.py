@@ -18,7 +18,7 @@ from urllib.parse import unquote
 import yaml
 
 from etcd_resize.cloudformation.member_spec import build_member_spec
-from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.cloudformation.stored_settings import parse_stored_settings
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, userdata
 from etcd_resize.model.identity import Identity

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from etcd_resize.aws.queries import list_stack_resources
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize.model.aws.denials import sanitize_aws_message
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE

@@ -19,7 +19,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize.model.membership import strip_member_ids
 from etcd_resize.model.plan import (
     PLAN_LOG_PREFIX,

@@ -6,7 +6,7 @@ If one template has both the VPC and the cluster, CloudFormation may delete the 
 from __future__ import annotations
 
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import Problem
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack

@@ -7,7 +7,7 @@ import re
 import pytest
 import yaml
 
-from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.cloudformation.stored_settings import parse_stored_settings
 from etcd_resize_cli.diagnosis.remedies.aws_errors import Advice
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.pages import errors, licences, parameters, patroni_steps

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from etcd_resize import entry
-from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import MEMBER_RESOURCE_TYPE
 from etcd_resize.handlers import health, maintenance, provider
 from etcd_resize.model.identity import Identity
 from playground.host.tools import ROOT

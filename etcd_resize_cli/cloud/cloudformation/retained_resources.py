@@ -11,7 +11,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import list_stack_resources
-from etcd_resize.cloudformation.request import (
+from etcd_resize.cloudformation.properties import (
     CLUSTER_RESOURCE_TYPE,
     MEMBER_RESOURCE_TYPE,
     SETTINGS_RESOURCE_TYPE,

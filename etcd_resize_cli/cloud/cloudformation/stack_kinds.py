@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Any
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 
 PROVIDER_LOGICAL_ID = "Provider"
 """The logical ID of the function behind the custom resources, which is the same in all releases."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import find_instances, parse_tags
-from etcd_resize.cloudformation.request import MAX_CLUSTER_SIZE
+from etcd_resize.cloudformation.schemas import MAX_CLUSTER_SIZE
 from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.cloud.network.networks import list_zones_offering_instance_type
 from etcd_resize_cli.cloud.session import account_plan

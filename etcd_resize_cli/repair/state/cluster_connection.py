@@ -9,7 +9,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources
-from etcd_resize.cloudformation.request import parse_setting
+from etcd_resize.cloudformation.stored_settings import parse_setting
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient, ProxyGateway
 from etcd_resize.model.aws.stack_status import StackStatus

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import Settings
+from etcd_resize.cloudformation.properties import Settings
 from etcd_resize.etcd import releases
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.etcd_options import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS

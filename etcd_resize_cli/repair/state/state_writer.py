@@ -11,7 +11,7 @@ from typing import Any
 from etcd_resize.aws import find_instances
 from etcd_resize.aws.bucket.state import deserialize_member_record, serialize_member_record
 from etcd_resize.aws.queries import parse_image
-from etcd_resize.cloudformation.request import omit_default_properties, parse_stored_settings
+from etcd_resize.cloudformation.stored_settings import omit_default_properties, parse_stored_settings
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.aws.stack_status import WayOut

@@ -20,7 +20,7 @@ from typing import Any
 
 from etcd_resize.aws.bucket.keys import KeyStore
 from etcd_resize.certificates.lazy_import import pki
-from etcd_resize.cloudformation.request import TlsSettings
+from etcd_resize.cloudformation.properties import TlsSettings
 from etcd_resize.errors import InvalidRequest, Refused
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.specs import CA_FILE

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from etcd_resize.cloudformation.request import Settings
+from etcd_resize.cloudformation.properties import Settings
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import build_option_variables, format_etcd_options
 from etcd_resize.etcd.tuning import (

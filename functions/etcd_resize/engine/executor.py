@@ -14,7 +14,8 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 
 from etcd_resize.certificates import issuing, revocation
-from etcd_resize.cloudformation.request import ClusterProperties, Request
+from etcd_resize.cloudformation.properties import ClusterProperties
+from etcd_resize.cloudformation.request import Request
 from etcd_resize.engine.control_loop import ControlLoop, ObservationT, StepHandler
 from etcd_resize.engine.plan_gate import PlanDisruptionGate
 from etcd_resize.engine.returned_members import check_no_member_has_returned

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterProperties, Request
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE, ClusterProperties
+from etcd_resize.cloudformation.request import Request
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.model.aws.stack_status import StackStatus

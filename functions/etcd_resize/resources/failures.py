@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from etcd_resize.cloudformation.request import (
-    CLUSTER_RESOURCE_TYPE,
-)
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize.engine.deletion.protection import (
     is_provider_of_stack,
 )

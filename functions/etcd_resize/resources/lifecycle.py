@@ -9,7 +9,8 @@ import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, Request, format_cluster_physical_id
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.request import Request, format_cluster_physical_id
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Lock, ManagedStack
 from etcd_resize.errors import Overtaken, Refused, Retryable

@@ -9,7 +9,8 @@ from itertools import chain
 
 from etcd_resize.cloudformation import response, user_data_parts
 from etcd_resize.cloudformation.member_spec import build_member_spec
-from etcd_resize.cloudformation.request import MemberProperties, Request, Settings, UserDataPartProperties
+from etcd_resize.cloudformation.properties import MemberProperties, Settings, UserDataPartProperties
+from etcd_resize.cloudformation.request import Request
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import ManagedStack

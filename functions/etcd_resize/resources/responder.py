@@ -10,9 +10,7 @@ from typing import Any
 from crhelper import CfnResource
 
 from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import (
-    CLUSTER_RESOURCE_TYPE,
-)
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import (
     Unfinished,
 )

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
-from etcd_resize.cloudformation.request import (
+from etcd_resize.cloudformation.properties import (
     CLUSTER_RESOURCE_TYPE,
     MEMBER_RESOURCE_TYPE,
     SETTINGS_RESOURCE_TYPE,

@@ -9,7 +9,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError, WaiterError
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize_cli.cloud.cloudformation.stack_failures import find_validation_failures
 from playground.client.account import PlaygroundError
 from scripts.aws_trial.checks import CheckResult, check_list_is_empty

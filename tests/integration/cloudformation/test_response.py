@@ -22,7 +22,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, SETTINGS_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE, SETTINGS_RESOURCE_TYPE
 from etcd_resize.errors import Unfinished
 from playground.faults.mailbox import HOST
 from playground.host.waiting import wait_until

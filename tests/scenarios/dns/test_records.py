@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_properties
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.schemas import parse_properties
 from etcd_resize.errors import InvalidRequest, Unfinished, Unreached
 from etcd_resize.planning.network.dns import CLIENT_CACHE_SECONDS, NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
 from tests.support.fakes.builders import events

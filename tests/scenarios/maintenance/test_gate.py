@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_request
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.request import parse_request
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.plan_gate import PlanDisruptionGate
 from etcd_resize.errors import MalformedRecord, Overtaken, Refused, Retryable

@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, parse_request
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.request import parse_request
 from etcd_resize.errors import Missing, Refused, Retryable, Unfinished
 from etcd_resize.handlers import health
 from etcd_resize.model.identity import Identity

@@ -12,7 +12,7 @@ from unittest.mock import DEFAULT, Mock
 
 import pytest
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS
 from etcd_resize.errors import Refused, Unreached
 from etcd_resize.etcd.proxy_client import ProxyClient, ProxyGateway

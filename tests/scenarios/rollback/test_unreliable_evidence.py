@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, Request
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.request import Request
 from etcd_resize.engine.admission import admit_event
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Forbidden, Refused

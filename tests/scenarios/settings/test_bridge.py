@@ -7,8 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize.cloudformation.request import SETTINGS_RESOURCE_TYPE, hash_properties
+from etcd_resize.cloudformation.properties import SETTINGS_RESOURCE_TYPE
 from etcd_resize.cloudformation.response import name_stack_in_reason
+from etcd_resize.cloudformation.stored_settings import hash_properties
 from etcd_resize.errors import Refused
 from etcd_resize.model.bridge import INSTALL_BRIDGE_COMMAND
 from etcd_resize.model.records import ManagedMember, State

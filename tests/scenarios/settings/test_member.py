@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.etcd.tuning import CLIENT_SETTINGS, build_settings_for_many_clients
 from etcd_resize.model.identity import Identity

@@ -13,7 +13,7 @@ from urllib.parse import quote
 import pytest
 
 from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.instance import userdata
 from etcd_resize.model.identity import Identity

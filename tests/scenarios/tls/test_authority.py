@@ -17,7 +17,7 @@ from cryptography import x509
 
 from etcd_resize.certificates import importing, issuing, pki, revocation
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
-from etcd_resize.cloudformation.request import TlsSettings
+from etcd_resize.cloudformation.properties import TlsSettings
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Missing, Refused
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.identity import Identity

@@ -16,7 +16,7 @@ from cryptography import x509
 
 from etcd_resize.certificates import pki
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
-from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance.instance_files import AGENT_PORT

@@ -14,14 +14,15 @@ from types import SimpleNamespace
 from typing import Any, get_origin
 from unittest.mock import patch
 
-from etcd_resize.cloudformation import request
+from etcd_resize.cloudformation import schemas
+from etcd_resize.cloudformation.properties import Properties
 from etcd_resize.instance import userdata
 from etcd_resize.model.formats import serialization
 
 _cached_render = lru_cache(1000)(userdata.render)
 _cached_gzip = SimpleNamespace(compress=lru_cache(1000)(gzip.compress))
-_parse_properties = request.parse_properties
-_parsed_properties: dict[bytes, request.Properties] = {}
+_parse_properties = schemas.parse_properties
+_parsed_properties: dict[bytes, Properties] = {}
 _cached_parse_json_object = lru_cache(256)(serialization.parse_json_object)
 _build_decoder = serialization._build_decoder
 # The product's own cache must not keep the caching decoders after the patches have ended.
@@ -54,7 +55,7 @@ def _decode_once(decode: Callable[[Any], Any], results: dict[bytes, Any], data: 
     return result
 
 
-def _parse_properties_once(resource_type: str, raw: Any) -> request.Properties:
+def _parse_properties_once(resource_type: str, raw: Any) -> Properties:
     """Parse the properties of a resource, and reuse the frozen result for the same properties."""
     try:
         key = marshal.dumps((resource_type, raw), 2)
@@ -106,6 +107,7 @@ def speed_up_fake_stacks() -> Iterator[None]:
         patch("etcd_resize.instance.userdata.render", _cached_render),
         patch("etcd_resize.instance.userdata.gzip", _cached_gzip),
         patch("etcd_resize.cloudformation.request.parse_properties", _parse_properties_once),
+        patch("etcd_resize.cloudformation.stored_settings.parse_properties", _parse_properties_once),
         patch("etcd_resize.proxy.instances.ThreadPoolExecutor", SynchronousExecutor),
         patch("etcd_resize.proxy.probes.ThreadPoolExecutor", SynchronousExecutor),
         patch.multiple(

@@ -20,7 +20,7 @@ from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.bucket.keys import KeyStore
 from etcd_resize.aws.bucket.snapshots import PRESIGNED_URL_SECONDS, SnapshotStore
 from etcd_resize.aws.restore_folder import RestoreFolder
-from etcd_resize.cloudformation.request import MAX_TIMEOUT_SECONDS
+from etcd_resize.cloudformation.schemas import MAX_TIMEOUT_SECONDS
 from etcd_resize.errors import Refused
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling

@@ -7,18 +7,16 @@ from typing import Any
 import pytest
 
 from etcd_resize.cloudformation import validators
-from etcd_resize.cloudformation.request import (
+from etcd_resize.cloudformation.properties import (
     CLUSTER_RESOURCE_TYPE,
     MEMBER_RESOURCE_TYPE,
-    PROPERTY_DEFAULTS,
     SETTINGS_RESOURCE_TYPE,
     ClusterProperties,
     Settings,
-    changes_settings,
-    normalize_event,
-    parse_request,
-    parse_signing_time,
 )
+from etcd_resize.cloudformation.request import normalize_event, parse_request, parse_signing_time
+from etcd_resize.cloudformation.schemas import PROPERTY_DEFAULTS
+from etcd_resize.cloudformation.stored_settings import changes_settings
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.etcd_options import ETCD_OPTIONS

@@ -19,13 +19,13 @@ import yaml
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from etcd_resize.cloudformation.request import (
+from etcd_resize.cloudformation.properties import (
     CLUSTER_RESOURCE_TYPE,
     MEMBER_RESOURCE_TYPE,
     SETTINGS_RESOURCE_TYPE,
     Settings,
-    parse_request,
 )
+from etcd_resize.cloudformation.request import parse_request
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import userdata

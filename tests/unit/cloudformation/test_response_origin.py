@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
+from etcd_resize.cloudformation.properties import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders.events import FUNCTION_ARN, STACK_ID, build_event, build_member_properties

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.cloudformation.member_spec import build_member_spec
-from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.cloudformation.stored_settings import parse_stored_settings
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.options import SUPPORTED_OPTIONS, build_option_variables, parse_etcd_options
 from etcd_resize.instance.instance_files import build_agent_files_with_etcd_wrapper

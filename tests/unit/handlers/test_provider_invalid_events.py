@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from etcd_resize.cloudformation.request import (
+from etcd_resize.cloudformation.properties import (
     CLUSTER_RESOURCE_TYPE,
     MEMBER_RESOURCE_TYPE,
     SETTINGS_RESOURCE_TYPE,

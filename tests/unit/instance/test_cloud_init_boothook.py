@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.cloudformation.member_spec import build_member_spec
-from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.cloudformation.stored_settings import parse_stored_settings
 from etcd_resize.instance.cloud_init import render
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec, ReleaseArchive

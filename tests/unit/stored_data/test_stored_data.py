@@ -24,7 +24,8 @@ from etcd_resize.aws.bucket.state import deserialize_member_record
 from etcd_resize.certificates import pki
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.certificates.issuing import ensure_function_credentials
-from etcd_resize.cloudformation.request import TlsSettings, parse_stored_settings
+from etcd_resize.cloudformation.properties import TlsSettings
+from etcd_resize.cloudformation.stored_settings import parse_stored_settings
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.records import STOPPING
 from etcd_resize.planning.recovery.stored_phase import backfill_recovery_phase

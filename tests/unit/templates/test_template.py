@@ -10,14 +10,13 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.cloudformation.request import (
+from etcd_resize.cloudformation.properties import (
     CLUSTER_RESOURCE_TYPE,
-    MAX_CLUSTER_SIZE,
     MEMBER_RESOURCE_TYPE,
-    PROPERTY_DEFAULTS,
     SETTINGS_RESOURCE_TYPE,
-    parse_request,
 )
+from etcd_resize.cloudformation.request import parse_request
+from etcd_resize.cloudformation.schemas import MAX_CLUSTER_SIZE, PROPERTY_DEFAULTS
 from etcd_resize.engine.executor import MAX_ATTEMPTS
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.instance_files import AGENT_PORT

@@ -11,7 +11,8 @@ from contextlib import contextmanager, suppress
 
 from etcd_resize.certificates import issuing
 from etcd_resize.cloudformation.member_spec import choose_etcd_source, collect_user_configuration
-from etcd_resize.cloudformation.request import Settings, changes_settings
+from etcd_resize.cloudformation.properties import Settings
+from etcd_resize.cloudformation.stored_settings import changes_settings
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import CannotJoin, InvalidRequest, Problem, Refused, Retryable
 from etcd_resize.etcd import releases

@@ -10,12 +10,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
-from etcd_resize.cloudformation.request import (
-    CLUSTER_RESOURCE_TYPE,
-    ClusterProperties,
-    Request,
-    parse_properties,
-)
+from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE, ClusterProperties
+from etcd_resize.cloudformation.request import Request
+from etcd_resize.cloudformation.schemas import parse_properties
 from etcd_resize.engine.executor import StepExecutor
 from etcd_resize.engine.recovery.failed_calls import retry_during_outage
 from etcd_resize.engine.stack import ManagedStack

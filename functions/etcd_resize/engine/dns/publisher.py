@@ -16,7 +16,9 @@ from functools import cached_property
 from etcd_resize.aws import call_with_retries, get_error_code
 from etcd_resize.aws.queries import ZONE_NOT_FOUND_CODE
 from etcd_resize.aws.route53 import HostedZone
-from etcd_resize.cloudformation.request import ClusterProperties, Request, parse_setting
+from etcd_resize.cloudformation.properties import ClusterProperties
+from etcd_resize.cloudformation.request import Request
+from etcd_resize.cloudformation.stored_settings import parse_setting
 from etcd_resize.engine.control_loop import StepHandler
 from etcd_resize.engine.dns.removal import delete_member_records
 from etcd_resize.engine.stack import ManagedStack

@@ -10,7 +10,8 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from etcd_resize.cloudformation.request import MAX_CLUSTER_SIZE, Settings
+from etcd_resize.cloudformation.properties import Settings
+from etcd_resize.cloudformation.schemas import MAX_CLUSTER_SIZE
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.model.identity import Identity

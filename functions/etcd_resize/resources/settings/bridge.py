@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from etcd_resize.cloudformation.request import Request, Settings, omit_default_properties
+from etcd_resize.cloudformation.properties import Settings
+from etcd_resize.cloudformation.request import Request
+from etcd_resize.cloudformation.stored_settings import omit_default_properties
 from etcd_resize.engine.deletion.protection import is_provider_of_stack
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused

@@ -10,7 +10,7 @@ from dataclasses import replace
 from etcd_resize.cloudformation.member_spec import (
     choose_etcd_source,
 )
-from etcd_resize.cloudformation.request import Settings
+from etcd_resize.cloudformation.properties import Settings
 from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import (

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-from etcd_resize.cloudformation.request import Request, Settings
+from etcd_resize.cloudformation.properties import Settings
+from etcd_resize.cloudformation.request import Request
 from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.errors import Refused

@@ -9,7 +9,7 @@ from etcd_resize.cloudformation.member_spec import (
     choose_etcd_source,
     collect_user_configuration,
 )
-from etcd_resize.cloudformation.request import changes_settings, parse_setting
+from etcd_resize.cloudformation.stored_settings import changes_settings, parse_setting
 from etcd_resize.engine.adoption import existing_cluster, ownership
 from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.control_loop import ControlLoop

@@ -10,7 +10,7 @@ from dataclasses import replace
 from etcd_resize.cloudformation.member_spec import (
     build_member_spec,
 )
-from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.cloudformation.stored_settings import parse_stored_settings
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import (
     ManagedStack,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.cloudformation.request import list_settings_problems
+from etcd_resize.cloudformation.schemas import list_settings_problems
 from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment.release_template import evaluate_settings_properties
 from scripts.history import extract_release, list_releases
@@ -22,7 +22,10 @@ from tests.support.fakes.stacks.stack import FakeStack
 ODD_PARAMETERS = {"AutoCompactionRetention": "1", "VolumeSize": "8", "QuotaBackendBytes": str(8 * 1024**3)}
 PRINT_ACCEPTED_CHANGES = """
 import json, sys
-from etcd_resize.cloudformation.request import RESOURCE_SCHEMAS, parse_properties
+try:
+    from etcd_resize.cloudformation.schemas import RESOURCE_SCHEMAS, parse_properties
+except ImportError:  # Release 0.19 has another layout.
+    from etcd_resize.cloudformation.request import RESOURCE_SCHEMAS, parse_properties
 from etcd_resize.errors import InvalidRequest
 
 known = RESOURCE_SCHEMAS["Custom::EtcdSettings"][0].keys()

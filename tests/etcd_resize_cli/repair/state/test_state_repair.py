@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.cloudformation.stored_settings import parse_stored_settings
 from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.maintenance import log_keys

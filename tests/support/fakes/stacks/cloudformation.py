@@ -12,12 +12,12 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from etcd_resize.cloudformation.request import (
+from etcd_resize.cloudformation.properties import (
     CLUSTER_RESOURCE_TYPE,
     MEMBER_RESOURCE_TYPE,
     SETTINGS_RESOURCE_TYPE,
-    parse_request,
 )
+from etcd_resize.cloudformation.request import parse_request
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import EtcdResizeError, Overtaken, Unfinished

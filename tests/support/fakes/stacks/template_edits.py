@@ -12,7 +12,7 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import (
+from etcd_resize.cloudformation.properties import (
     CLUSTER_RESOURCE_TYPE,
     MEMBER_RESOURCE_TYPE,
     SETTINGS_RESOURCE_TYPE,

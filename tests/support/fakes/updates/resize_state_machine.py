@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, ClassVar
 
-from etcd_resize.cloudformation.request import hash_properties
+from etcd_resize.cloudformation.stored_settings import hash_properties
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.replacement import MEMBER_NUMBERS, AutomaticReplacement
 from tests.support.account.advice import follow_advice
