@@ -165,27 +165,30 @@ def measure_case(versions: Sequence[Version], case: Case, rounds: int) -> list[F
     ]
 
 
-def format_row(case: Case, before: Figures, now: Figures) -> tuple[str, ...]:
-    """Return the cells of the table for one case."""
+def format_comparison(before: Figures, now: Figures) -> tuple[str, ...]:
+    """Return the cells that compare the two versions in one case."""
     return (
-        f"`{case.command}`",
-        case.members,
-        f"{before.calls} → {now.calls}",
-        f"{before.calls_in_sequence} → **{now.calls_in_sequence}**",
-        f"{before.seconds:.2f} → {now.seconds:.2f}",
+        f"{before.calls_in_sequence}→**{now.calls_in_sequence}**",
+        f"{before.calls}→{now.calls}",
+        f"{now.seconds:.2f}",
         f"**{now.seconds / before.seconds:.2f}**",
     )
 
 
 def render_report(results: dict[Case, list[Figures]], baseline: str, rounds: int) -> list[str]:
-    """Return the table of the results, after the sentences that say how they were measured."""
-    cases = sorted(results, key=lambda case: (COMMANDS.index(case.command), case.members))
-    header = ("command", "members", "calls", "in sequence", "time, s", "ratio")
+    """Return a table with one row for each command, after the sentences that say how it was measured."""
+    small, large = map(str, SIZES)
+    rows = []
+    for command in dict.fromkeys(case.command for case in results):
+        chain, _, _, ratio = format_comparison(*results[Case(command, large)])
+        rows.append((f"`{command}`", *format_comparison(*results[Case(command, small)]), chain, ratio))
+
+    header = ("command", "in sequence", "calls", "time, s", "ratio", f"{large} members: in sequence", "ratio")
     return [
-        f"Measured with release {baseline} → {read_version()}, on {describe_host_hardware()}.",
+        f"Measured with release {baseline} → {read_version()} and {small} members, on {describe_host_hardware()}.",
         f"The times are medians of {rounds} round{'s' * (rounds > 1)}.",
         "",
-        *format_rows(header, [format_row(case, *results[case]) for case in cases]),
+        *format_rows(header, rows),
     ]
 
 
@@ -228,7 +231,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     results = {}
     for case in cases:
         results[case] = measure_case(versions, case, options.rounds)
-        print(*format_row(case, *results[case]), sep="  ", flush=True)
+        print(case.command, case.members, *format_comparison(*results[case]), sep="  ", flush=True)
 
     report = render_report(results, options.baseline, options.rounds)
     print("", *report, sep="\n")
