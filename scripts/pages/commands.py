@@ -78,7 +78,10 @@ def _render_overview(root: argparse.ArgumentParser) -> str:
 
 def _render_examples(subcommand: str) -> str:
     """Return a code block with each example below its purpose, or an empty string if there is no example."""
-    examples = [f"# {purpose}\n{command}" for purpose, command in EXAMPLES.get(subcommand, {}).items()]
+    examples = [
+        f"# {purpose}\n{command}" if purpose else command
+        for purpose, command in EXAMPLES.get(subcommand, {}).items()
+    ]
     return "```sh\n" + "\n\n".join(examples) + "\n```" if examples else ""
 
 

@@ -48,3 +48,12 @@ def select_lines(output: str, *patterns: str) -> str:
         elif line.strip() and selected[-1:] != [OMISSION]:
             selected.append(OMISSION)
     return "\n".join(selected)
+
+
+def cut_line_after(output: str, text: str) -> str:
+    """Omit the rest of the line that contains ``text``, such as a remedy that the page explains itself."""
+    before, found, after = output.partition(text)
+    assert found, f"no line contains {text!r}:\n{output}"
+
+    _, line_break, later_lines = after.partition("\n")
+    return f"{before}{text} {OMISSION}{line_break}{later_lines.removeprefix(OMISSION).lstrip()}"

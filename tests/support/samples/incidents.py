@@ -1,10 +1,9 @@
-"""Produce the sample output of the pages in docs/incidents, and of the page on when data is discarded."""
+"""Produce the sample output of the pages in docs/incidents."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from functools import partial
 
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.instance_status import UNREACHABLE
@@ -32,17 +31,15 @@ from tests.support.account.services.logs import PROVIDER_LOG_GROUP
 from tests.support.account.services.stacks import ResourceRecord
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import Terminal
-from tests.support.checkout.templates import TEMPLATE, TEMPLATE_DEFAULTS
+from tests.support.checkout.templates import TEMPLATE
 from tests.support.fakes.builders.snapshots import build_snapshot
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.recovery.recovery_steps import create_stack, get_host, get_instance
+from tests.support.fakes.recovery.recovery_steps import create_stack, get_instance
 from tests.support.fakes.recovery.simulated_recovery import DELETED_ALARM, SimulatedStack
 from tests.support.fakes.stacks import failure_scenarios
 from tests.support.fakes.stacks.failure_scenarios import MonitoredNamedStack, MonitoredStack
 from tests.support.fakes.stacks.stack import FakeStack
-from tests.support.fakes.updates.alarms import AlarmWatch
-from tests.support.fakes.updates.schedules import invoke_health_function
-from tests.support.samples import select_lines
+from tests.support.samples import cut_line_after, select_lines
 
 MIB, GIB = 1024**2, 1024**3
 NOW = 1_799_072_400.0
@@ -107,20 +104,8 @@ def show_healthy_cluster() -> str:
 def show_dead_member() -> str:
     world = create_monitored_stack()
     world.stop_etcd(2)
-    return run(connect(world), "status", exit_status=1)
-
-
-def show_restart() -> str:
-    world = create_stack(3)
-    get_host(world, 2).has_crashed = True
-    world.synchronize()
-    return run(connect(world), "restart etcd-2")
-
-
-def show_replacement() -> str:
-    world = create_stack(3)
-    world.destroy(get_instance(world, 2))
-    return run(connect(world), "replace etcd-2")
+    output = run(connect(world), "status", exit_status=1)
+    return select_lines(output, "^etcd works", "is not healthy", "^Next:")
 
 
 def show_move_to_another_zone() -> str:
@@ -131,42 +116,36 @@ def show_move_to_another_zone() -> str:
 
 
 def show_broken_network() -> str:
-    return read_findings_after(lambda world: world.cut_links((2, 3)), "^the network")
+    output = read_findings_after(lambda world: world.cut_links((2, 3)), "^the network")
+    return cut_line_after(output, "if etcd-1 fails:")
 
 
 def show_unknown_quorum() -> str:
-    return read_findings_after(
+    output = read_findings_after(
         lambda world: world.stop_etcd(2, 3, state=UNREACHABLE), "see no quorum", "^Next:"
     )
+    return cut_line_after(output, "there may be one,")
 
 
 def show_starved_member() -> str:
     starve, _ = failure_scenarios.FAILURE_SCENARIOS["starved"]
-    return read_findings_after(starve, "CPU time", "^Next:")
-
-
-def show_automatic_restart() -> str:
-    world = create_stack(3)
-    parameters = TEMPLATE_DEFAULTS | {"RestartMembers": "on"}
-    get_host(world, 2).has_crashed = True
-    AlarmWatch(world, parameters).wait(4)
-
-    account = connect(world)
-    account.lambda_.functions["etcd-etcd-health"] = partial(invoke_health_function, world, parameters)
-    return select_lines(run(account, "status"), "^etcd is fine", "was restarted")
+    output = read_findings_after(starve, "CPU time", "^Next:")
+    return cut_line_after(output, "of the time):")
 
 
 def show_full_disk() -> str:
-    return read_findings_after(
+    output = read_findings_after(
         lambda world: world.stop_etcd(2, disk_free_bytes=0, disk_total_bytes=20 * GIB),
         "disk is full",
         "^Next:",
     )
+    return cut_line_after(output, "MiB free):")
 
 
 def show_deleted_files() -> str:
     delete_files, _ = failure_scenarios.FAILURE_SCENARIOS["deleted files"]
-    return read_findings_after(delete_files, "was deleted", "^Next:")
+    output = read_findings_after(delete_files, "was deleted", "^Next:")
+    return cut_line_after(output, "until it stops:")
 
 
 # --- The database ---
@@ -181,24 +160,13 @@ def show_full_database() -> str:
     return read_findings_after(fill_database, "NOSPACE", "^Next:")
 
 
-def show_defragmentation() -> str:
-    world = create_monitored_stack()
-    fill_database(world)
-    return run(connect(world), "defragment")
-
-
 def show_corrupt_member() -> str:
     return read_findings_after(failure_scenarios.raise_corrupt_alarm, "CORRUPT", "^Next:")
 
 
 def show_split() -> str:
-    return read_findings_after(failure_scenarios.split_off_second_member, "split off", "^Next:")
-
-
-def show_repair_of_split() -> str:
-    world = create_monitored_stack()
-    failure_scenarios.split_off_second_member(world)
-    return select_lines(run(connect(world), "repair", exit_status=1), "^- stop", "^No data", "^Type")
+    output = read_findings_after(failure_scenarios.split_off_second_member, "split off", "^Next:")
+    return cut_line_after(output, "since the split:")
 
 
 # --- Recoveries ---
@@ -215,20 +183,14 @@ def show_rebuild() -> str:
     world = create_stack(3)
     for number in (1, 2):
         world.destroy(get_instance(world, number))
-    return run(connect(world), "repair")
-
-
-def show_refused_rebuild() -> str:
-    world = create_stack(3)
-    world.destroy(get_instance(world, 1))
-    get_host(world, 2).is_in_failed_zone = True
-    world.set_power(get_instance(world, 2), is_powered=False)
-    return select_lines(run(connect(world), "repair", exit_status=1), "--give-up")
+    output = run(connect(world), "repair")
+    return select_lines(output, "continues from", "^  the member", "^Writes after", "^Type", "^etcd is fine")
 
 
 def show_restore() -> str:
     world = create_stack(3)
-    return run(connect(world), f"restore {world.bucket.snapshots[0]}")
+    output = run(connect(world), f"restore {world.bucket.snapshots[0]}")
+    return select_lines(output, "goes back", "s3://", "^Type", "^To undo", "has the data")
 
 
 def show_history() -> str:
@@ -250,7 +212,10 @@ def show_history() -> str:
     )
     account.s3.add_object("bucket", "etcd/snapshots/20270104T131500Z-r48110-etcd-2.db", b"content")
     account.lambda_.functions["etcd-etcd-upkeep"] = lambda _: {"Snapshot": f"s3://bucket/{NEW_SNAPSHOT_KEY}"}
-    return run(account, "history")
+    output = run(account, "history")
+    return select_lines(
+        output, "^At about", "^  etcd-resize restore", "^Run only", "^This covers", "^Earlier"
+    )
 
 
 def show_prefix_restore() -> str:
@@ -274,9 +239,10 @@ def show_prefix_restore() -> str:
             "write": {"Progress": to_dict(PrefixRestoreProgress("", 1, 2))},
         }
     )
-    return run(
+    output = run(
         account, f"restore s3://bucket/{NEW_SNAPSHOT_KEY} --prefix /config/orders/ --before r48214-48215"
     )
+    return select_lines(output, "missing: ", "^ +/config", "^Type", "^Restored")
 
 
 def create_account_with_responses(responses: dict[str, object]) -> FakeAccount:
@@ -337,7 +303,8 @@ def show_denied_call() -> str:
     stack.set_status("CREATE_IN_PROGRESS")
     stack.add_event("ProviderLogs", ResourceRecord("AWS::Logs::LogGroup", "", "CREATE_FAILED", denial))
     stack.set_status("ROLLBACK_IN_PROGRESS", "ROLLBACK_COMPLETE")
-    return account.run("etcd-resize why").output
+    output = account.run("etcd-resize why").output
+    return select_lines(output, "ProviderLogs", "^User:", "^Next:")
 
 
 def show_deletion_with_unsaved_writes() -> str:
@@ -370,7 +337,8 @@ def show_missing_rule() -> str:
     cluster.account.responses["describe_security_groups"] = {
         "SecurityGroups": [{"GroupId": members, "IpPermissions": [rule]}]
     }
-    return read_findings(cluster.account, r"\(the members\)", "^Next:")
+    output = read_findings(cluster.account, r"\(the members\)", "^Next:")
+    return cut_line_after(output, "(the members):")
 
 
 def show_disabled_health_check() -> str:
@@ -382,7 +350,8 @@ def show_disabled_health_check() -> str:
 def show_unresolved_names() -> str:
     world = furnish(MonitoredNamedStack())
     failure_scenarios.disassociate_zone(world)
-    return read_findings(connect(world), "does not resolve")
+    output = read_findings(connect(world), "does not resolve")
+    return cut_line_after(output, "has the records:")
 
 
 def show_old_snapshot() -> str:
@@ -394,7 +363,8 @@ def show_old_snapshot() -> str:
 def show_blocked_healing() -> str:
     world = create_monitored_stack()
     failure_scenarios.remove_service_role(world)
-    return read_findings(connect_with_schedules(world), "service role", "^Next:")
+    output = read_findings(connect_with_schedules(world), "service role", "^Next:")
+    return cut_line_after(output, "replaced automatically:")
 
 
 def connect_with_schedules(world: MonitoredStack) -> FakeAccount:
