@@ -6,7 +6,7 @@ this list call those below them:
     handlers/          one module for each Lambda function
     proxy/             the jobs of the proxy function, which alone reaches etcd and the instances
     recovery/          etcd-resize repair and restore, and the data from which a cluster starts
-    resources/         one module for each custom resource of the function Provider
+    resources/         one module for each custom resource
     maintenance/       health reports, healing, defragmentation, certificate renewal
     engine/            the loop that executes a plan, the stack with its lock, and the external services
     certificates/      the certificate authority

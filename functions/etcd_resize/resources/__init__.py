@@ -1,4 +1,5 @@
-"""Handle the custom resources of the function ``Provider``: ``settings``, ``member`` and ``cluster``.
+"""Handle the custom resources: ``settings``, ``member``, ``cluster``, and those in ``network``.
 
-The other modules have the steps that these call, and ``handlers.provider`` lists those for the rarer cases.
+The first three belong to the function ``Provider``. The other modules have the steps that they call, and
+``handlers.provider`` lists those for the rarer cases.
 """

@@ -15,6 +15,15 @@ import pytest
 from etcd_resize.errors import Refused, Unavailable
 from etcd_resize.handlers import network
 from etcd_resize.model.records import RecoveryRecord, State
+from etcd_resize.resources.network import (
+    ResourceResponse,
+    aws_calls,
+    dns_records,
+    hosted_zone,
+    public_address,
+    release_defaults,
+    vpc_guard,
+)
 from etcd_resize.resources.settings.user_data import find_internet_dependency
 from tests.support.fakes.network_defaults import (
     FakeNestedStacksClient,
@@ -23,7 +32,7 @@ from tests.support.fakes.network_defaults import (
 )
 from tests.support.fakes.stacks.stack import FakeStack
 
-NEW_PHYSICAL_ID = f"{network.NEW_STACK_ID}{network.CHECK_MEMORY_SEPARATOR}512"
+NEW_PHYSICAL_ID = f"{release_defaults.NEW_STACK_ID}{release_defaults.CHECK_MEMORY_SEPARATOR}512"
 
 
 @pytest.mark.parametrize(("members", "default"), [(False, "off"), (True, "subnet")])
@@ -120,15 +129,15 @@ def test_address_follows_the_setting_and_a_rollback_returns_to_the_subnets_defau
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     ec2 = FakeNetworkInterfaceClient()
-    monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
+    monkeypatch.setattr(public_address, "NetworkInterfaces", lambda: ec2)
     before: dict[str, Any] = {}
     observed = []
     for expected in ("subnet", "off", "subnet", "off", "on"):
         properties = {"NetworkInterface": "eni-1", "PrivateAddress": "10.0.0.5", "SubnetId": "subnet-1"}
         properties["PublicAddresses"] = expected
         event = {"RequestType": "Update" if before else "Create", "ResourceProperties": properties}
-        answer = network.handle_public_address_resource(event | {"OldResourceProperties": before})
-        assert answer == network.ResourceResponse("eni-1", {"PrivateAddress": "10.0.0.5"})
+        answer = public_address.handle_public_address_resource(event | {"OldResourceProperties": before})
+        assert answer == ResourceResponse("eni-1", {"PrivateAddress": "10.0.0.5"})
         before = properties
         observed.append(ec2.public)
     assert observed == [True, False, True, False, True]
@@ -151,10 +160,12 @@ def test_throttled_lookup_does_not_fail_deploy(monkeypatch: pytest.MonkeyPatch) 
 def test_records_that_the_cluster_publishes_keep_their_id_and_are_not_written(
     action: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(network, "HostedZone", zone := Mock())
+    monkeypatch.setattr(dns_records, "HostedZone", zone := Mock())
     properties = {"HostedZoneId": "Z1", "Domain": "etcd.internal", "Name": "etcd-1", "Address": "10.0.0.5"}
     properties |= {"Marker": "blue", "Tls": "on", "PublishWhen": "voting"}
-    response = network.handle_dns_records_resource({"RequestType": action, "ResourceProperties": properties})
+    response = dns_records.handle_dns_records_resource(
+        {"RequestType": action, "ResourceProperties": properties}
+    )
     assert response.physical_id == "Z1/etcd.internal/etcd-1-blue"
     assert zone.return_value.method_calls == []
 
@@ -173,11 +184,11 @@ def test_dns_change_is_retried_while_route_53_is_busy(
                 raise refusals.pop()
             written.extend(records)
 
-    monkeypatch.setattr(network, "HostedZone", Zone)
+    monkeypatch.setattr(dns_records, "HostedZone", Zone)
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"HostedZoneId": "Z1", "Domain": "etcd.internal", "Name": "etcd-1", "Address": "10.0.0.5"}
     event = {"RequestType": "Create", "ResourceProperties": {**properties, "Marker": "blue", "Tls": "on"}}
-    assert network.handle_dns_records_resource(event).physical_id == "Z1/etcd.internal/etcd-1-blue"
+    assert dns_records.handle_dns_records_resource(event).physical_id == "Z1/etcd.internal/etcd-1-blue"
     assert [(element["Name"], element["ResourceRecords"][0]["Value"]) for element in written] == [
         ("etcd-1.etcd.internal", "10.0.0.5"),
         ("etcd.internal", "10.0.0.5"),
@@ -188,7 +199,7 @@ def test_dns_change_is_retried_while_route_53_is_busy(
 
 @pytest.fixture
 def _with_empty_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(network, "_read_states", lambda: [State()])
+    monkeypatch.setattr(hosted_zone, "read_states", lambda: [State()])
 
 
 @pytest.mark.usefixtures("_with_empty_state")
@@ -205,16 +216,16 @@ def test_hosted_zone_is_deleted_only_after_member_records_are_removed(
             if names:
                 raise Refused(f"still has {names.pop()}", remedy="")
 
-    monkeypatch.setattr(network, "HostedZone", Zone)
+    monkeypatch.setattr(hosted_zone, "HostedZone", Zone)
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"ResourceProperties": {"HostedZoneId": "Znew"}, "PhysicalResourceId": "Zold"}
     assert (
-        network.handle_zone_deletion_guard_resource({"RequestType": "Update", **properties}).physical_id
+        hosted_zone.handle_zone_deletion_guard_resource({"RequestType": "Update", **properties}).physical_id
         == "Znew"
     )
     assert checked == []
     assert (
-        network.handle_zone_deletion_guard_resource({"RequestType": "Delete", **properties}).physical_id
+        hosted_zone.handle_zone_deletion_guard_resource({"RequestType": "Delete", **properties}).physical_id
         == "Zold"
     )
     assert (names, checked) == ([], ["Zold"])
@@ -229,10 +240,10 @@ def test_unreadable_hosted_zone_does_not_block_stack_deletion(
     def refuse(_: object) -> None:
         raise Refused("cannot list the records in the hosted zone Z1: AccessDenied", remedy="")
 
-    monkeypatch.setattr(network.HostedZone, "check_empty", refuse)
-    monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr(hosted_zone.HostedZone, "check_empty", refuse)
+    monkeypatch.setattr(aws_calls, "RETRY_TIMEOUT_SECONDS", 0.0)
     event = {"RequestType": "Delete", "ResourceProperties": {}, "PhysicalResourceId": "Z1"}
-    assert network.handle_zone_deletion_guard_resource(event).physical_id == "Z1"
+    assert hosted_zone.handle_zone_deletion_guard_resource(event).physical_id == "Z1"
 
 
 ZONE_EVENTS = {
@@ -259,30 +270,30 @@ def test_negative_ttl_is_limited_only_in_the_stacks_own_zone_and_a_denial_is_onl
 ) -> None:
     calls: list[tuple[str, int]] = []
 
-    def deny(zone: network.HostedZone, seconds: int) -> None:
+    def deny(zone: hosted_zone.HostedZone, seconds: int) -> None:
         calls.append((zone._id, seconds))
         raise Refused("AccessDenied", remedy="")
 
-    monkeypatch.setattr(network.HostedZone, "limit_negative_ttl", deny)
-    monkeypatch.setattr(network, "NEGATIVE_TTL_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr(hosted_zone.HostedZone, "limit_negative_ttl", deny)
+    monkeypatch.setattr(hosted_zone, "NEGATIVE_TTL_TIMEOUT_SECONDS", 0.0)
     if "awake" in event:
         network.handler(event, context=None)
     else:
-        assert network.handle_zone_deletion_guard_resource(event).physical_id == "Z1"
+        assert hosted_zone.handle_zone_deletion_guard_resource(event).physical_id == "Z1"
     assert calls == [(zone, 10) for zone in expected_zones]
     assert ("AccessDenied" in caplog.text) == bool(expected_zones)
 
 
 def test_outage_of_route_53_does_not_prove_that_the_domain_is_free(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(network, "HostedZone", Mock(side_effect=Unavailable("Throttling", "")))
-    monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(release_defaults, "HostedZone", Mock(side_effect=Unavailable("Throttling", "")))
+    monkeypatch.setattr(aws_calls, "RETRY_TIMEOUT_SECONDS", 0)
     with pytest.raises(Refused, match="unknown whether another cluster uses the domain: Throttling"):
         send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(), HostedZoneId="Z1")
     assert send_defaults_event(
         monkeypatch,
         FakeNetworkInterfaceClient(members=True),
         HostedZoneId="Z1",
-        physical=network.NEW_STACK_ID,
+        physical=release_defaults.NEW_STACK_ID,
     ), "an update may be a rollback"
 
 
@@ -296,7 +307,7 @@ def test_domain_used_only_by_another_cluster_is_refused(
         def list_member_names_by_address(self, _: str) -> dict[str, str]:
             return {"10.0.0.5": "etcd-1"}
 
-    monkeypatch.setattr(network, "HostedZone", Zone)
+    monkeypatch.setattr(release_defaults, "HostedZone", Zone)
     monkeypatch.setattr(
         FakeNetworkInterfaceClient, "find_provider_function_arns", lambda *_: {"other"}, raising=False
     )
@@ -307,7 +318,7 @@ def test_domain_used_only_by_another_cluster_is_refused(
             monkeypatch,
             FakeNetworkInterfaceClient(members=True),
             HostedZoneId="Z1",
-            physical=network.NEW_STACK_ID,
+            physical=release_defaults.NEW_STACK_ID,
         )
     assert send_defaults_event(
         monkeypatch, FakeNetworkInterfaceClient(), HostedZoneId="Z1", ExistingEndpoints="http://10.0.0.5:2379"
@@ -324,7 +335,7 @@ def test_domain_used_only_by_another_cluster_is_refused(
 
 @pytest.mark.parametrize(
     ("stored_id", "members", "memory"),
-    [("", False, "512"), ("", True, "3008"), (network.NEW_STACK_ID, False, "3008")],
+    [("", False, "512"), ("", True, "3008"), (release_defaults.NEW_STACK_ID, False, "3008")],
     ids=["new stack", "stack with members", "physical ID of 0.6"],
 )
 def test_only_a_new_stack_gets_less_memory_for_the_snapshot_check(
@@ -366,20 +377,20 @@ def test_move_to_a_subnet_without_s3_is_refused_but_never_a_rollback_a_repair_or
         call = ec2.find_route_tables_without_s3 if denied == "routes" else stacks.describe
         call.side_effect = Refused("AccessDenied", remedy="")
     state = State(recovery=situation.get("recovery", RecoveryRecord()))
-    monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
-    monkeypatch.setattr(network, "Stacks", lambda: stacks)
-    monkeypatch.setattr(network, "_read_states", lambda: [state])
+    monkeypatch.setattr(release_defaults, "NetworkInterfaces", lambda: ec2)
+    monkeypatch.setattr(release_defaults, "Stacks", lambda: stacks)
+    monkeypatch.setattr(release_defaults, "read_states", lambda: [state])
     properties = {"Provider": "arn", "PublicAddresses": situation.get("public", ""), "HostedZoneId": ""}
     event = {
         "RequestType": "Update",
         "StackId": "arn:aws:cloudformation:eu-west-1:123456789012:stack/etcd/1",
-        "PhysicalResourceId": network.NEW_STACK_ID,
+        "PhysicalResourceId": release_defaults.NEW_STACK_ID,
         "OldResourceProperties": {"SubnetIds": ["old"]},
         "ResourceProperties": {**properties, "Markers": ["blue"], "SubnetIds": ["old", " new"]},
     }
     refusal = pytest.raises(Refused, match=r"no route to S3 from new, .*: add rtb-1 to RouteTableIds")
     with refusal if is_refused else nullcontext():
-        network.handle_release_defaults_resource(event)
+        release_defaults.handle_release_defaults_resource(event)
 
 
 # Test that a stack refuses to move to another VPC, and never refuses the rollback of that attempt.
@@ -395,22 +406,23 @@ def build_request(action: str, vpc: str) -> dict[str, Any]:
 
 
 def fake_account(monkeypatch: pytest.MonkeyPatch, vpcs: set[str], resources: Collection[str]) -> None:
-    monkeypatch.setattr(network, "NetworkInterfaces", lambda: Mock(find_member_vpcs=lambda *_: vpcs))
-    monkeypatch.setattr(network, "Stacks", lambda: Mock(list_resources=lambda _: resources))
+    monkeypatch.setattr(vpc_guard, "NetworkInterfaces", lambda: Mock(find_member_vpcs=lambda *_: vpcs))
+    monkeypatch.setattr(aws_calls, "Stacks", lambda: Mock(list_resources=lambda _: resources))
+    monkeypatch.setattr(vpc_guard, "Stacks", lambda: Mock(list_resources=lambda _: resources))
 
 
 def test_another_vpc_is_refused_and_the_rollback_is_accepted() -> None:
     with pytest.raises(Refused, match=REFUSAL):
-        network.handle_vpc_guard_resource(build_request("Update", "vpc-new"))
-    assert network.handle_vpc_guard_resource(build_request("Update", "vpc-old")).physical_id == "vpc-old"
-    assert network.handle_vpc_guard_resource(build_request("Delete", "vpc-new")).physical_id == "vpc-old"
+        vpc_guard.handle_vpc_guard_resource(build_request("Update", "vpc-new"))
+    assert vpc_guard.handle_vpc_guard_resource(build_request("Update", "vpc-old")).physical_id == "vpc-old"
+    assert vpc_guard.handle_vpc_guard_resource(build_request("Delete", "vpc-new")).physical_id == "vpc-old"
 
 
 def test_the_update_that_adds_the_guard_cannot_change_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
     fake_account(monkeypatch, {"vpc-old"}, ["Cluster"])
     with pytest.raises(Refused, match=REFUSAL):
-        network.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
-    assert network.handle_vpc_guard_resource(build_request("Create", "vpc-old")).physical_id == "vpc-old"
+        vpc_guard.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
+    assert vpc_guard.handle_vpc_guard_resource(build_request("Create", "vpc-old")).physical_id == "vpc-old"
 
 
 @pytest.mark.parametrize("vpcs", [set(), {"vpc-old"}])
@@ -418,18 +430,20 @@ def test_a_new_stack_ignores_instances_of_a_deleted_namesake(
     monkeypatch: pytest.MonkeyPatch, vpcs: set[str]
 ) -> None:
     fake_account(monkeypatch, vpcs, ["NetworkProvider"])
-    assert network.handle_vpc_guard_resource(build_request("Create", "vpc-new")).physical_id == "vpc-new"
+    assert vpc_guard.handle_vpc_guard_resource(build_request("Create", "vpc-new")).physical_id == "vpc-new"
 
 
 def test_a_failed_lookup_is_not_reported_as_a_change_of_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
     fake_account(monkeypatch, {"vpc-old"}, [])
-    monkeypatch.setattr(network, "Stacks", lambda: FakeNestedStacksClient(refuses=True))
-    monkeypatch.setattr(network, "retry_while_refused", lambda call: call())
+    monkeypatch.setattr(aws_calls, "Stacks", lambda: FakeNestedStacksClient(refuses=True))
+    monkeypatch.setattr(aws_calls, "retry_while_refused", lambda call: call())
     with pytest.raises(Refused, match="AccessDenied"):
-        network.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
+        vpc_guard.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
 
 
 def test_a_subnet_that_members_share_is_passed_to_lambda_once() -> None:
     request = build_request("Update", "vpc-old")
     request["ResourceProperties"]["SubnetIds"] = ["subnet-b", "subnet-a", " subnet-b"]
-    assert network.handle_vpc_guard_resource(request).attributes == {"DistinctSubnetIds": "subnet-b,subnet-a"}
+    assert vpc_guard.handle_vpc_guard_resource(request).attributes == {
+        "DistinctSubnetIds": "subnet-b,subnet-a"
+    }

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.errors import Forbidden, Refused, Unavailable
-from etcd_resize.handlers import network
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.resources.network import aws_calls, vpc_guard
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
 
 EVENT = {
@@ -30,8 +30,9 @@ def aws(monkeypatch: pytest.MonkeyPatch) -> Mock:
     clients.describe.return_value = StackDescription(
         StackStatus.CREATE_IN_PROGRESS, parameters={**get_parameter_defaults()}
     )
-    monkeypatch.setattr(network, "NetworkInterfaces", lambda: clients)
-    monkeypatch.setattr(network, "Stacks", lambda: clients)
+    monkeypatch.setattr(vpc_guard, "NetworkInterfaces", lambda: clients)
+    monkeypatch.setattr(aws_calls, "Stacks", lambda: clients)
+    monkeypatch.setattr(vpc_guard, "Stacks", lambda: clients)
     return clients
 
 
@@ -51,7 +52,7 @@ def test_refusal_names_the_deletion_and_the_whole_value(
         Refused,
         match=f"sam delete --stack-name orders --region eu-west-1 --s3-bucket=.* RouteTableIds={tables} ",
     ):
-        network.handle_vpc_guard_resource(EVENT)
+        vpc_guard.handle_vpc_guard_resource(EVENT)
 
 
 @pytest.mark.parametrize(
@@ -68,7 +69,7 @@ def test_refusal_names_the_deletion_and_the_whole_value(
 )
 def test_stack_whose_members_may_start_is_accepted(aws: Mock, parameters: dict[str, str]) -> None:
     aws.describe.return_value.parameters.update(parameters)
-    assert network.handle_vpc_guard_resource(EVENT).physical_id == "vpc-1"
+    assert vpc_guard.handle_vpc_guard_resource(EVENT).physical_id == "vpc-1"
 
 
 @pytest.mark.parametrize(
@@ -77,11 +78,11 @@ def test_stack_whose_members_may_start_is_accepted(aws: Mock, parameters: dict[s
 )
 def test_nested_existing_or_unknown_stack_is_accepted(aws: Mock, description: dict[str, Any]) -> None:
     aws.describe.return_value = replace(aws.describe.return_value, **description)
-    assert network.handle_vpc_guard_resource(EVENT).physical_id == "vpc-1"
+    assert vpc_guard.handle_vpc_guard_resource(EVENT).physical_id == "vpc-1"
 
 
 @pytest.mark.parametrize("call", ["describe", "find_route_tables_without_s3"])
 @pytest.mark.parametrize("error", [Forbidden, Unavailable])
 def test_failed_lookup_refuses_nothing(aws: Mock, call: str, error: type[Refused]) -> None:
     getattr(aws, call).side_effect = error("the call has failed", "")
-    assert network.handle_vpc_guard_resource(EVENT).physical_id == "vpc-1"
+    assert vpc_guard.handle_vpc_guard_resource(EVENT).physical_id == "vpc-1"

@@ -19,6 +19,7 @@ from etcd_resize.engine.executor import UNPROTECT_TIMEOUT_SECONDS
 from etcd_resize.errors import DENIAL_REMEDY, FAILED_DELETION_REMEDY, Forbidden, Refused
 from etcd_resize.handlers import network
 from etcd_resize.model.aws.console import find_failure_line
+from etcd_resize.resources.network import aws_calls, hosted_zone
 from tests.support.fakes.builders import events
 from tests.support.fakes.services.aws import FakeInstances
 from tests.support.fakes.services.route53 import OWN_ZONE_ID
@@ -167,9 +168,9 @@ def delete_zone_guard(monkeypatch: pytest.MonkeyPatch, world: NamedStack) -> tup
     """Send the network function the Delete of ``Custom::EtcdZone``, and return the response's status and reason."""
     monkeypatch.setenv(response.LOOPBACK_RESPONSES_VARIABLE, "1")
     monkeypatch.setenv("BUCKET", "bucket")
-    monkeypatch.setattr(network, "HostedZone", world.route53.open_zone)
-    monkeypatch.setattr(network, "StateStore", lambda _: world.bucket)
-    monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(hosted_zone, "HostedZone", world.route53.open_zone)
+    monkeypatch.setattr(aws_calls, "StateStore", lambda _: world.bucket)
+    monkeypatch.setattr(aws_calls, "RETRY_TIMEOUT_SECONDS", 0)
     monkeypatch.setattr(response, "send_response", send := Mock())
     event = events.build_event("Delete", "Custom::EtcdZone", {}, physical_id=OWN_ZONE_ID)
     network.handler(event, Mock(invoked_function_arn=events.FUNCTION_ARN))

@@ -24,12 +24,12 @@ from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.aws.vpc import S3Endpoints
 from etcd_resize.errors import Overtaken, Refused, Retryable
 from etcd_resize.gate import LEASE_SECONDS, DisruptionGate, LockHeld, LockStore
-from etcd_resize.handlers.network import reconcile_s3_endpoints
 from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, State, StoredSettings
 from etcd_resize.model.restart_lock import RestartLock
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.network.vpc import plan_acquire_s3_endpoint, plan_release_s3_endpoint
+from etcd_resize.resources.network.s3_endpoint import reconcile_s3_endpoints
 from etcd_resize_cli.cloud.s3.stored_state import open_state_store
 from playground.client.local import Playground
 from tests.support.fakes.clock import FakeClock

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.errors import Refused
-from etcd_resize.handlers import network
+from etcd_resize.resources.network import ResourceResponse, aws_calls, release_defaults
 
 
 class FakeNetworkInterfaceClient:
@@ -50,15 +50,16 @@ def send_defaults_event(
     stacks: FakeNestedStacksClient | None = None,
     internet: str = "",
     **domain: str,
-) -> network.ResourceResponse:
+) -> ResourceResponse:
     """Send a Create or Update event for the network defaults, and return the response."""
-    monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
-    monkeypatch.setattr(network, "Stacks", lambda: stacks or FakeNestedStacksClient())
+    monkeypatch.setattr(release_defaults, "NetworkInterfaces", lambda: ec2)
+    monkeypatch.setattr(aws_calls, "Stacks", lambda: stacks or FakeNestedStacksClient())
+    monkeypatch.setattr(release_defaults, "Stacks", lambda: stacks or FakeNestedStacksClient())
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"Provider": "arn", "PublicAddresses": wanted, "Markers": markers.split()}
     properties |= {"Internet": internet, "SubnetIds": ["subnet-1"], "NewSnapshotCheckMemory": "512"}
     properties |= {"HostedZoneId": "", "Domain": "etcd.internal", "ExistingEndpoints": "", **domain}
     event = {"RequestType": "Update" if physical else "Create", "StackId": "stack"}
-    return network.handle_release_defaults_resource(
+    return release_defaults.handle_release_defaults_resource(
         {**event, "ResourceProperties": properties, "PhysicalResourceId": physical}
     )

@@ -11,8 +11,8 @@ from unittest.mock import patch
 from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize.engine.services import Attributes
 from etcd_resize.errors import Refused
-from etcd_resize.handlers import network
 from etcd_resize.model.dns import MemberNames
+from etcd_resize.resources.network import aws_calls, dns_records
 from tests.support.fakes.builders import events
 from tests.support.fakes.services.route53 import OWN_ZONE_ID
 from tests.support.fakes.stacks.cloudformation import get_entry_address, get_entry_name
@@ -76,15 +76,13 @@ class NamedStack(FakeStack):
         }
         with (
             patch.object(os, "environ", {"BUCKET": "bucket"}),
-            patch.multiple(
-                network,
-                HostedZone=self.route53.open_zone,
-                StateStore=lambda _: self.bucket.open_store(),
-                RETRY_TIMEOUT_SECONDS=0,
-            ),
+            patch.object(dns_records, "HostedZone", self.route53.open_zone),
+            patch.multiple(aws_calls, StateStore=lambda _: self.bucket.open_store(), RETRY_TIMEOUT_SECONDS=0),
             suppress(Refused),  # The function reports each Delete as successful.
         ):
-            network.handle_dns_records_resource({"RequestType": "Delete", "ResourceProperties": properties})
+            dns_records.handle_dns_records_resource(
+                {"RequestType": "Delete", "ResourceProperties": properties}
+            )
 
     def _get_marker(self, entry: str) -> str:
         current = (

@@ -1,0 +1,187 @@
+"""Handle ``Custom::EtcdNetworkDefaults``, which remembers the defaults of the release that created the stack."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from functools import partial
+
+from etcd_resize.aws.apis import Stacks
+from etcd_resize.aws.route53 import HostedZone
+from etcd_resize.aws.vpc import NetworkInterfaces
+from etcd_resize.errors import Refused, Unavailable
+from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.planning.changes import is_recovery_pending
+from etcd_resize.planning.maintenance.check_memory import EARLIER_STACK_MB
+from etcd_resize.planning.network import vpc
+from etcd_resize.resources.network import SUBNET_DEFAULT, Event, ResourceResponse
+from etcd_resize.resources.network.aws_calls import is_new_stack, read_states, retry_while_refused
+
+LEGACY_ID_PREFIX = "network/earlier/"
+"""The start of the physical ID of ``Custom::EtcdNetworkDefaults`` in a stack that had members before it had this
+resource. The replacement markers of those members follow the prefix."""
+NEW_STACK_ID = "network/new"
+"""The physical ID of ``Custom::EtcdNetworkDefaults`` in any other stack."""
+CHECK_MEMORY_SEPARATOR = "/check-memory-"
+"""If a release after 0.6 created the stack, ``NEW_STACK_ID`` is followed by this separator and by the default of
+SnapshotCheckMemory."""
+ROLLBACK_STATUSES = {
+    StackStatus.UPDATE_ROLLBACK_IN_PROGRESS,
+    StackStatus.UPDATE_ROLLBACK_FAILED,
+    StackStatus.UPDATE_FAILED,
+}
+"""The statuses that a stack can show during a rollback. The last two are outdated for a moment after its start."""
+
+logger = logging.getLogger(__name__)
+
+
+def _may_have_members(stack: str, provider: str) -> bool:
+    """Return whether a stack may already have members, which must keep their network settings."""
+    if not retry_while_refused(lambda: NetworkInterfaces().has_member_instances(provider, stack)):
+        return False
+    try:
+        return not is_new_stack(stack)
+    except Refused as reason:
+        logger.warning("cannot check whether the stack is new: %s", reason)
+        return True
+
+
+def handle_release_defaults_resource(request: Event) -> ResourceResponse:
+    """Return the defaults that depend on which release of etcd-resize created the stack.
+
+    This handles ``Custom::EtcdNetworkDefaults``. The attributes say whether members get public addresses, how much
+    memory the snapshot check has, and that the function writes each member's DNS records. The defaults are recorded in
+    the physical ID, which never changes.
+
+    With the ID of a stack that release 0.4 or earlier created, members get public addresses if their subnets assign
+    them, because that may be their only internet access. An ID without a memory size stands for ``EARLIER_STACK_MB``.
+
+    Raises Refused if another cluster uses the domain, if the members of a new stack would lack the internet
+    access that they need, or if an update moves the stack to a subnet that cannot reach S3.
+    """
+    properties = request["ResourceProperties"]
+    physical_id = request.get("PhysicalResourceId")
+    if request["RequestType"] == "Delete":
+        return ResourceResponse(physical_id or NEW_STACK_ID)
+
+    if properties["HostedZoneId"] and properties["Domain"] and not properties["ExistingEndpoints"].strip():
+        _check_domain_available(
+            properties["HostedZoneId"], properties["Domain"], properties["Provider"], is_new=not physical_id
+        )
+    _check_new_subnets_reach_s3(request)
+
+    markers = properties["Markers"]
+    if not physical_id:
+        is_new = not _may_have_members(request["StackId"], properties["Provider"])
+        physical_id = NEW_STACK_ID if is_new else LEGACY_ID_PREFIX + ",".join(markers)
+        if is_new and not properties["PublicAddresses"]:
+            _check_user_data_has_internet_access(properties["Internet"], properties["SubnetIds"])
+        if is_new:
+            physical_id += CHECK_MEMORY_SEPARATOR + properties["NewSnapshotCheckMemory"]
+
+    is_earlier_stack = physical_id.startswith(LEGACY_ID_PREFIX)
+
+    return ResourceResponse(
+        physical_id,
+        {
+            "PublicAddresses": properties["PublicAddresses"]
+            or (SUBNET_DEFAULT if is_earlier_stack else "off"),
+            "SnapshotCheckMemory": physical_id.partition(CHECK_MEMORY_SEPARATOR)[2] or str(EARLIER_STACK_MB),
+            **{f"Names{number}": "function" for number in range(1, len(markers) + 1)},
+        },
+    )
+
+
+def _check_domain_available(zone: str, domain: str, provider: str, *, is_new: bool) -> None:
+    """Raise Refused if the domain has DNS records of another cluster and none of this cluster.
+
+    The clients of the other cluster would connect to this one. If this cluster has records there too, nothing is
+    refused, because the event may be a rollback. The check is skipped if AWS denies the lookup. An outage skips it only
+    in an update, which may be a rollback, too.
+    """
+    interfaces = NetworkInterfaces()
+    try:
+        members = retry_while_refused(lambda: HostedZone(zone).list_member_names_by_address(domain))
+        providers = retry_while_refused(lambda: interfaces.find_provider_function_arns(members))
+    except Refused as reason:  # A custom permissions boundary may forbid the call.
+        if is_new and isinstance(reason, Unavailable):
+            raise reason.with_context("it is unknown whether another cluster uses the domain") from reason
+        logger.warning("cannot check whether another cluster uses the domain: %s", reason)
+        return
+
+    if providers and provider not in providers:
+        names = ", ".join(sorted(members.values()))
+        raise Refused(
+            f"Domain {domain} has the members of another cluster ({names})",
+            "if you have renamed its nested stack, restore the logical ID, or an empty cluster replaces it. Otherwise,"
+            " set another Domain",
+        )
+
+
+def _check_new_subnets_reach_s3(request: Event) -> None:
+    """Raise Refused if an update adds a subnet that certainly cannot reach S3.
+
+    ``Settings`` gets no event if only ``SubnetIds`` changes. This resource follows the S3 endpoint, and precedes the
+    members. A rollback and a recovery are never refused, and the check is skipped if AWS does not answer.
+    """
+    properties = request["ResourceProperties"]
+    stack = request["StackId"]
+    before, after = (
+        [subnet.strip() for subnet in values.get("SubnetIds", ())]
+        for values in (request.get("OldResourceProperties", {}), properties)
+    )
+    if not before or set(after) <= set(before):
+        return
+
+    public = properties["PublicAddresses"] == "on" or (
+        not properties["PublicAddresses"] and request["PhysicalResourceId"].startswith(LEGACY_ID_PREFIX)
+    )
+    interfaces = NetworkInterfaces()
+    try:
+        tables = interfaces.find_route_tables_without_s3(
+            {*before, *after}, stack.split(":")[4], public=public
+        )
+        # A rollback returns to subnets that still have members, which holds even if the status is outdated.
+        in_use = interfaces.find_member_subnets(properties["Provider"], stack)
+        problem = vpc.find_subnet_move_problem(
+            before, [subnet for subnet in after if subnet not in in_use], tables
+        )
+        if not problem or _may_be_rollback(Stacks().describe(stack), after):
+            return
+        if any(map(is_recovery_pending, read_states())):
+            return
+    except Refused as reason:  # A custom permissions boundary may forbid the lookup of the routes.
+        logger.warning("cannot check whether the new subnets reach S3: %s", reason)
+        return
+    raise Refused.from_problem(problem)
+
+
+def _may_be_rollback(stack: StackDescription, subnets: Sequence[str]) -> bool:
+    """Return whether a move to ``subnets`` may be a rollback, although the stack's description may be outdated.
+
+    A description from before a rollback shows either the failed update with its other subnets, or the stack at rest
+    with these ones. For an update, it is the other way round.
+    """
+    has_subnets = stack.parameters.get("SubnetIds", "").replace(",", " ").split() == list(subnets)
+    return stack.status in ROLLBACK_STATUSES or has_subnets != (
+        stack.status == StackStatus.UPDATE_IN_PROGRESS
+    )
+
+
+def _check_user_data_has_internet_access(dependency: str, subnets: Sequence[str]) -> None:
+    """Raise Refused if the user's UserData needs the internet, but the members would have no access to it.
+
+    That is the case in a public subnet, which means one that assigns public addresses at launch, because members
+    get no public address by default. ``dependency`` names the part of
+    BaseUserData that needs the internet, and is empty if nothing does.
+    """
+    interfaces = NetworkInterfaces()
+    if dependency and any(
+        retry_while_refused(partial(interfaces.has_public_ip_on_launch, subnet)) for subnet in subnets
+    ):
+        raise Refused(
+            f"BaseUserData needs the internet ({dependency}), and the members have no public address",
+            "set PublicAddresses=on, or set SubnetIds to private subnets with a NAT gateway."
+            " If the members need no internet access, set PublicAddresses=off",
+        )
