@@ -15,8 +15,8 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.engine.startup import explain_pending_start
 from etcd_resize.errors import Problem, Refused
 from etcd_resize.etcd.proxy_client import ProxyGateway
+from etcd_resize.maintenance.certificate_delivery import build_member_identity
 from etcd_resize.maintenance.context import MaintenanceContext
-from etcd_resize.maintenance.renewal import build_member_identity
 from etcd_resize.model.instance_status import READY
 from etcd_resize.model.maintenance.adoption import CLIENT_WINDOW_SECONDS, AdoptionSurvey, OldMember
 from etcd_resize.model.maintenance.maintenance_operations import AppliedSteps
