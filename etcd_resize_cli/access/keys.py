@@ -1,26 +1,24 @@
 """Identify the certificate that a stored private key belongs to. This module does no I/O.
 
-The command does not depend on ``cryptography``, so this module reads the few DER fields that it needs itself (RFC 5280,
-section 4.1). It verifies no signature: the result guards against mistakes, and grants no access.
+It verifies no signature: the result guards against mistakes, and grants no access.
 """
 
 from __future__ import annotations
 
-import base64
 import re
+import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from etcd_resize.model.formats import der
+from etcd_resize.model.certificates.certificate_fields import load_certificate
+from etcd_resize.model.certificates.pem import extract_blocks
 
 CA_FILE = "ca.pem"
 CERTIFICATE_FILE = "client.pem"
 KEY_FILE = "client-key.pem"
 
-_PEM_BLOCK_PATTERN = re.compile(r"-----BEGIN ([A-Z ]+)-----([^-]+)-----END \1-----")
-_ORGANIZATION = b"\x55\x04\x0a"
-_COMMON_NAME = b"\x55\x04\x03"
-_SHARED_SUBJECTS = ([(_ORGANIZATION, b"client")], [(_COMMON_NAME, b"client")])
+_KEY_HEADER_PATTERN = re.compile("-----BEGIN [A-Z ]*PRIVATE KEY-----")
+_SHARED_SUBJECTS = ("O=client", "CN=client")
 """The subject of the shared bundle is ``O=client``. A bundle stored up to release 0.4 has ``CN=client``."""
 
 
@@ -37,31 +35,29 @@ class Certificate:
 def find_certificate_of_private_key(files: Mapping[str, str]) -> Certificate | None:
     """Return the serial number and kind of the certificate that matches the private key in a client's files.
 
-    Return None if a file is missing or malformed, or if the certificate is for another key.
+    Return None if a file is missing or malformed, if the certificate is for another key, or if the files are not of
+    the kind that the functions issue. Other tools also name a certificate ``CN=client``, and its key must be kept.
     """
-    try:
-        (certificate, *_) = _decode_pem(files.get(CERTIFICATE_FILE, ""), "CERTIFICATE")
-        (private_key,) = _decode_pem(files.get(KEY_FILE, ""), "PRIVATE KEY")
-        (envelope,) = der.split_contents(certificate)
-        signed_part, _algorithm, _signature = der.split_contents(envelope)
-        _version, serial, _algorithm, _issuer, _validity, subject, key_info, *_ = der.split_contents(
-            signed_part
-        )
-        _algorithm, public_key = der.split_contents(key_info)
-        attributes = [
-            tuple(der.split_contents(pair))
-            for part in der.split_contents(subject)
-            for pair in der.split_contents(part)
-        ]
-    except ValueError:
+    from cryptography import exceptions, x509  # noqa: PLC0415 - The import is slow, and few commands need it.
+    from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key  # noqa: PLC0415
+
+    key_file = files.get(KEY_FILE, "")
+    keys = extract_blocks(key_file, "PRIVATE KEY") or extract_blocks(key_file, "EC PRIVATE KEY")
+    if not keys or len(_KEY_HEADER_PATTERN.findall(key_file)) > 1:
         return None
 
-    # The functions generate elliptic curve keys, whose encoding ends with the public key.
-    if not public_key or not private_key.endswith(public_key):
-        return None
-    return Certificate(f"{int.from_bytes(serial, 'big'):x}", attributes in _SHARED_SUBJECTS)
+    # The library warns of flaws in the certificates of other tools, such as the serial number 0.
+    with warnings.catch_warnings(action="ignore"):
+        certificate = load_certificate(files.get(CERTIFICATE_FILE, ""))
+        if not certificate or certificate.version != x509.Version.v3:
+            return None
 
-
-def _decode_pem(text: str, label: str) -> list[bytes]:
-    """Decode the PEM blocks whose label ends with ``label``."""
-    return [base64.b64decode(body) for name, body in _PEM_BLOCK_PATTERN.findall(text) if name.endswith(label)]
+        try:
+            key = load_pem_private_key(keys[0].encode(), password=None).public_key()
+            if not isinstance(key, ec.EllipticCurvePublicKey) or key != certificate.public_key():
+                return None
+            is_shared = certificate.subject.rfc4514_string() in _SHARED_SUBJECTS
+        except (TypeError, ValueError, exceptions.UnsupportedAlgorithm):
+            return None
+        return Certificate(f"{certificate.serial_number:x}", is_shared)

@@ -128,14 +128,3 @@ def rebuild_state(
         settled=True,
         members=members,
     )
-
-
-def parse_certificate_serial(certificate: str) -> str:
-    """Return the serial number of a PEM certificate in hexadecimal, or an empty string if there is none.
-
-    The serial number is the first integer after the version field (RFC 5280, section 4.1).
-    """
-    lines = certificate.partition("-----BEGIN CERTIFICATE-----")[2].partition("-----END")[0]
-    der = base64.b64decode("".join(lines.split()))
-    match = re.search(rb"\xa0\x03\x02\x01\x02\x02(.)", der, re.DOTALL)
-    return f"{int.from_bytes(der[match.end() : match.end() + match[1][0]], 'big'):x}" if match else ""

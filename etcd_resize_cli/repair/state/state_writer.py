@@ -15,6 +15,7 @@ from etcd_resize.cloudformation.stored_settings import omit_default_properties, 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.instance import base_user_data
 from etcd_resize.model.aws.stack_status import WayOut
+from etcd_resize.model.certificates.certificate_fields import parse_certificate_serial
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize.model.identity import DesiredMember
@@ -168,7 +169,7 @@ class StateWriter:
             desired: serial
             for desired in desired_members
             if (
-                serial := state_rebuild.parse_certificate_serial(
+                serial := parse_certificate_serial(
                     self._cluster.instance_statuses[desired.identity].certificate
                 )
             )

@@ -1,6 +1,6 @@
 """Create a cluster's CA, and sign certificates and revocation lists with it. This module does no I/O.
 
-This is the only module that imports ``cryptography``, and ``lazy_import`` imports it only when something must be
+``cryptography`` is slow to import, so ``lazy_import`` imports this module only when something must be
 signed. Keys and certificates are passed as PEM strings. Keys use the curve P-256, which etcd, Go and gRPC all
 support (https://etcd.io/docs/v3.5/op-guide/security/).
 """

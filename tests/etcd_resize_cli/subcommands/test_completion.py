@@ -115,7 +115,10 @@ def test_tab_completes_subcommands_options_topics_and_parameters_without_aws(
 
 @pytest.mark.parametrize(
     ("command", "unused_packages"),
-    [("--help", {"argcomplete", "boto3", "rich"}), ("completion bash", {"boto3", "rich", "yaml"})],
+    [
+        ("--help", {"argcomplete", "boto3", "rich"}),
+        ("completion bash", {"boto3", "cryptography", "rich", "yaml"}),
+    ],
 )
 def test_command_does_not_wait_for_packages_that_it_does_not_use(
     command: str, unused_packages: set[str]

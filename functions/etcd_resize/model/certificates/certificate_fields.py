@@ -1,24 +1,20 @@
-"""Read the expiry and the names of a certificate without ``cryptography``, which the health function lacks."""
+"""Read the expiry, the names and the serial number of a certificate.
+
+``cryptography`` is imported at the first use, because that is slow, and most events and commands read no certificate.
+Only the functions that have the layer for certificates can use it.
+"""
 
 from __future__ import annotations
 
-import base64
-import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from math import inf
+from typing import TYPE_CHECKING
 
-from etcd_resize.model.formats import der
+from etcd_resize.model.certificates.pem import extract_blocks
 
-_TIME = rb"(?:\x17\x0d([0-9]{12})|\x18\x0f([0-9]{14}))Z"
-_VALIDITY_PATTERN = re.compile(rb"\x30[\x1e\x20\x22]" + _TIME + _TIME)
-"""Matches the DER encoding of a certificate's validity, which is a sequence of two times. The years from 1950 to 2049
-have only two digits (RFC 5280, section 4.1.2.5)."""
-_SEQUENCE_TAG = 0x30
-_EXTENSIONS_TAG = 0xA3
-_DNS_NAME_TAG = 0x82
-_ALTERNATIVE_NAMES_OID = bytes.fromhex("551d11")
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
 
 
 @dataclass(frozen=True)
@@ -33,18 +29,32 @@ class AuthorityExpiry:
     """The earliest expiry among all CAs that the members trust."""
 
 
+def load_certificate(pem: str) -> Certificate | None:
+    """Return the first certificate of a PEM file, or None if it is missing or malformed."""
+    if not (blocks := extract_blocks(pem)):
+        return None
+
+    from cryptography import x509  # noqa: PLC0415
+
+    try:
+        return x509.load_pem_x509_certificate(blocks[0].encode())
+    except (ValueError, x509.InvalidVersion):
+        return None
+
+
 def parse_authority_expiry(pem: str, ca_bundle: str) -> AuthorityExpiry | None:
     """Return the expiries of the CAs in a bundle, or None if it is malformed or lacks the issuer of a certificate."""
-    authorities: dict[bytes, tuple[bytes, float]] = {}
-    try:
-        name, _ = _parse_issuer_and_subject(pem)
-        for authority in re.findall("-----BEGIN CERTIFICATE-----[^-]+", ca_bundle):
-            issuer, subject = _parse_issuer_and_subject(authority)
-            if (expiry := parse_certificate_expiry(authority)) is None:
-                return None
-            authorities.setdefault(subject, (issuer, expiry))  # Among CAs of one name, the first one signs.
-    except ValueError:
+    if not (certificate := load_certificate(pem)):
         return None
+    name, _ = _encode_issuer_and_subject(certificate)
+
+    authorities: dict[bytes, tuple[bytes, float]] = {}
+    for authority in map(load_certificate, extract_blocks(ca_bundle)):
+        if not authority:
+            return None
+        issuer, subject = _encode_issuer_and_subject(authority)
+        # Among CAs of one name, the first one signs.
+        authorities.setdefault(subject, (issuer, authority.not_valid_after_utc.timestamp()))
 
     expiries = [expiry for _, expiry in authorities.values()]
     chain = []
@@ -56,28 +66,30 @@ def parse_authority_expiry(pem: str, ca_bundle: str) -> AuthorityExpiry | None:
 
 def parse_certificate_expiry(pem: str) -> float | None:
     """Return the expiry of the first certificate in seconds since the epoch, or None if it is missing or malformed."""
-    try:
-        if not (match := _VALIDITY_PATTERN.search(_decode_first_certificate(pem))):
-            return None
-        digits = match[4] or (b"19" if match[3] >= b"50" else b"20") + match[3]
-        return datetime.strptime(digits.decode(), "%Y%m%d%H%M%S").replace(tzinfo=UTC).timestamp()
-    except ValueError:
-        return None
+    certificate = load_certificate(pem)
+    return certificate.not_valid_after_utc.timestamp() if certificate else None
+
+
+def parse_certificate_serial(pem: str) -> str:
+    """Return the serial number of the first certificate in hexadecimal, or an empty string if there is none."""
+    certificate = load_certificate(pem)
+    return f"{certificate.serial_number:x}" if certificate else ""
 
 
 def parse_certificate_names(pem: str) -> frozenset[str] | None:
     """Return the DNS names of the first certificate in lower case, or None if it is missing or malformed."""
-    try:
-        if (extensions := dict(_split_signed_fields(pem)).get(_EXTENSIONS_TAG)) is None:
-            return frozenset()
-        for _, extension in der.unwrap_sequence(extensions):
-            (_, identifier), *_, (_, value) = der.split_elements(extension)
-            if identifier == _ALTERNATIVE_NAMES_OID:
-                names = der.unwrap_sequence(value)
-                return frozenset(name.decode().lower() for tag, name in names if tag == _DNS_NAME_TAG)
-    except ValueError:
+    if not (certificate := load_certificate(pem)):
         return None
-    return frozenset()
+
+    from cryptography import x509  # noqa: PLC0415
+
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return frozenset()
+    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return None
+    return frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName))
 
 
 def find_uncovered_names(pem: str, names: Iterable[str]) -> list[str]:
@@ -92,19 +104,13 @@ def find_uncovered_names(pem: str, names: Iterable[str]) -> list[str]:
     ]
 
 
-def _parse_issuer_and_subject(pem: str) -> tuple[bytes, bytes]:
-    """Return the encoded names of the first certificate's issuer and subject. Raises ValueError if it is malformed."""
-    _algorithm, issuer, _validity, subject, _key = (
-        content for tag, content in _split_signed_fields(pem) if tag == _SEQUENCE_TAG
-    )
-    return issuer, subject
+def _encode_issuer_and_subject(certificate: Certificate) -> tuple[bytes, bytes]:
+    """Return the names of a certificate's issuer and subject, or placeholders that match no other certificate.
 
-
-def _split_signed_fields(pem: str) -> Iterator[tuple[int, bytes]]:
-    """Return the fields of the first certificate, without its signature."""
-    (_, signed_part), *_ = der.unwrap_sequence(_decode_first_certificate(pem))
-    return der.split_elements(signed_part)
-
-
-def _decode_first_certificate(pem: str) -> bytes:
-    return base64.b64decode(pem.partition("-----BEGIN CERTIFICATE-----")[2].partition("-----END")[0])
+    ``cryptography`` cannot read some names that etcd accepts, such as Latin-1 in a T61String. The stack never signs
+    with such a CA, but the members may trust one.
+    """
+    try:
+        return certificate.issuer.public_bytes(), certificate.subject.public_bytes()
+    except (TypeError, ValueError):
+        return b"", certificate.signature

@@ -1,7 +1,7 @@
 """Extract the blocks of a PEM file, and compare certificates by content.
 
 Tools put descriptions and private keys around the certificates, and editors change the whitespace (RFC 7468, section
-2). This module does not need ``cryptography``, which the command and the health function lack.
+2).
 """
 
 from __future__ import annotations

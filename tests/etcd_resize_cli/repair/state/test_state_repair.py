@@ -15,6 +15,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.cloudformation.stored_settings import parse_stored_settings
+from etcd_resize.model.certificates.certificate_fields import parse_certificate_serial
 from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.maintenance import log_keys
@@ -32,7 +33,6 @@ from etcd_resize_cli.repair.state.object_versions import (
 from etcd_resize_cli.repair.state.state_bucket import StateBucket
 from etcd_resize_cli.repair.state.state_rebuild import (
     InstanceAttributes,
-    parse_certificate_serial,
     rebuild_member_record,
     rebuild_state,
 )

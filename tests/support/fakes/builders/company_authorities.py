@@ -34,6 +34,19 @@ class CompanyCa(NamedTuple):
         return CaKeyPair(certificates, (folder / "Team.key").read_text())
 
 
+def create_self_signed_certificate(
+    folder: Path, subject: str, options: str, string_mask: str = "utf8only"
+) -> tuple[str, str]:
+    """Return a certificate and its key from ``openssl req``. By default, the key is on the curve P-256."""
+    (folder / "openssl.cnf").write_text(
+        f"[req]\ndistinguished_name=name\nstring_mask={string_mask}\n[name]\n"
+    )
+    key = "" if "-newkey" in options else "-newkey ec -pkeyopt ec_paramgen_curve:P-256"
+    command = f"openssl req -x509 -config openssl.cnf -nodes -utf8 -subj {subject} -keyout key -out pem {key} {options}"
+    subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+    return (folder / "pem").read_text(), (folder / "key").read_text()
+
+
 def permit_domains(*domains: str) -> str:
     """Return the extension that permits only the DNS names in these domains."""
     return "nameConstraints=critical," + ",".join(f"permitted;DNS:{domain}" for domain in domains)

@@ -1,18 +1,21 @@
-"""Test that the expiry and the names of a certificate are read like the library ``cryptography`` reads them."""
+"""Test the reading of expiries and names, also from the unusual certificates that OpenSSL can create."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
 from etcd_resize.certificates import pki
 from etcd_resize.model.certificates.certificate_fields import (
     find_uncovered_names,
+    parse_authority_expiry,
     parse_certificate_expiry,
     parse_certificate_names,
 )
 from etcd_resize.model.identity import Identity
+from tests.support.fakes.builders.company_authorities import create_self_signed_certificate
 from tests.support.fakes.stacks.stack import get_instance_public_key
 
 NOW = 1_795_000_000.0
@@ -61,3 +64,35 @@ def test_names_of_a_truncated_certificate_are_unknown() -> None:
     for length in range(0, certificate.index("-----END") - 8, 7):
         assert parse_certificate_names(certificate[:length]) is None
         assert find_uncovered_names(certificate[:length], ["etcd.internal"]) == []
+
+
+@pytest.mark.filterwarnings("ignore:Parsed a serial number")
+@pytest.mark.parametrize(
+    ("options", "string_mask"),
+    [
+        ("-set_serial 0", "utf8only"),
+        ("-set_serial -5", "utf8only"),
+        ("-addext keyUsage=DER:0101", "utf8only"),
+        pytest.param("", "default", id="T61String in version 1"),
+        pytest.param("", "pkix", id="BMPString in version 1"),
+    ],
+)
+def test_unusual_ca_in_the_bundle_counts_with_its_expiry(
+    options: str, string_mask: str, tmp_path: Path
+) -> None:
+    other, _ = create_self_signed_certificate(tmp_path, "/CN=Köln", f"-days 1 {options}", string_mask)
+    authority = pki.create_ca("etcd", datetime.now(UTC).timestamp())
+    signed = pki.issue_client_certificate(authority, pki.FUNCTION_SUBJECT, NOW)
+    bundle = f"Bag Attributes\n{other}subject=CN = Köln\n{authority.certificate}end".replace("\n", "\r\n")
+
+    expiry = parse_authority_expiry(signed.certificate, bundle)
+
+    assert expiry
+    assert expiry.signer == expiry.chain == parse_certificate_expiry(authority.certificate)
+    assert expiry.bundle == parse_certificate_expiry(other) != expiry.signer
+
+
+@pytest.mark.parametrize("extension", ["keyUsage=DER:0101", "subjectAltName=DER:3005a300820161"])
+def test_names_are_unknown_if_an_extension_is_unreadable(extension: str, tmp_path: Path) -> None:
+    certificate, _ = create_self_signed_certificate(tmp_path, "/CN=a", f"-addext {extension}")
+    assert parse_certificate_names(certificate) is None
