@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import math
 import os.path
@@ -16,6 +15,7 @@ from typing import Any, TypeVar
 
 import yaml
 
+from etcd_resize.model.formats.text import decode_text
 from etcd_resize_cli.command_line.input_files import MAX_FILE_BYTES, read_small_file
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values
@@ -147,24 +147,16 @@ def _read_document(file: Path) -> tuple[str, object]:
     if file.suffix not in SUFFIXES:
         raise ValueError(f"its name must end with one of {', '.join(SUFFIXES)}")
     try:
-        text = _decode_text(read_small_file(file))
+        text = re.sub(r"\r\n?", "\n", decode_text(read_small_file(file)))
         if file.suffix == ".toml":
             return text, tomllib.loads(text, parse_float=values.UnquotedScalar)
         return text, yaml.load(text, _TextLoader)  # noqa: S506 - a SafeLoader
+    except UnicodeError as error:
+        raise ValueError(f"it {error}") from error
     except OSError as error:
         raise ValueError(error.strerror) from error
     except (RecursionError, yaml.YAMLError) as error:
         raise ValueError(" ".join(str(error).replace('in "<unicode string>",', "at").split())) from error
-
-
-def _decode_text(content: bytes) -> str:
-    """Decode a file as editors save it, including those of Windows, which add a byte order mark."""
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    try:
-        return re.sub(r"\r\n?", "\n", content.decode("utf-16" if is_utf16 else "utf-8-sig"))
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not valid UTF-8: save the file in that encoding") from error
 
 
 def _get_mapping(document: object, *path: str) -> Mapping[str, Any]:

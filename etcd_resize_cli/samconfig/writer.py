@@ -18,7 +18,7 @@ import yaml
 from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import Array, Item, Table
 
-from etcd_resize.model.formats.text import format_command
+from etcd_resize.model.formats.text import decode_text, format_command
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import toml_text, values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, SECTIONS, Environment, resolve_overrides
@@ -208,10 +208,13 @@ def _edit_file(file: Path, edit: Callable[[str], str], *, advice: str) -> None:
     path = file.resolve()
     try:
         content = path.read_bytes() if path.exists() else b""
+        original = decode_text(content)
+    except UnicodeError as error:
+        raise CommandError(f"cannot read {file}: it {error}") from error
     except OSError as error:
         raise CommandError(f"cannot read {file}: {error.strerror}") from error
 
-    if content.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+    if content.startswith(codecs.BOM_UTF8):
         raise CommandError(
             f"{file} begins with a byte order mark, which sam cannot read: save it as UTF-8 without a BOM"
         )
@@ -219,7 +222,6 @@ def _edit_file(file: Path, edit: Callable[[str], str], *, advice: str) -> None:
         raise CommandError(f"{file} is read-only: make it writable, or {advice}")
 
     try:
-        original = content.decode()
         edited = edit(original.replace("\r\n", "\n"))
         new_content = toml_text.restore_line_ends(original, edited).encode()
     except (TOMLKitError, ValueError) as error:

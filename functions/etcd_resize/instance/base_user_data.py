@@ -1,8 +1,5 @@
 """Decode and validate the user's ``BaseUserData``, and combine it with the stack's own part.
 
-Editors, especially on Windows, save documents in many encodings. If the meaning is clear, the document is converted
-to UTF-8 without a byte order mark. Otherwise, it keeps its bytes or is refused.
-
 The document is interpreted by the program on the instance. This module refuses only the mistakes that no instance
 could report. For example, Ignition ignores an unknown key, and does not boot if a value has the wrong type
 (https://coreos.github.io/ignition/configuration-v3_6/).
@@ -25,6 +22,7 @@ from functools import partial
 from typing import Any, TypeAlias, cast
 
 from etcd_resize.errors import InvalidRequest, quote_value
+from etcd_resize.model.formats.text import decode_text
 
 MAX_DOCUMENT_BYTES = 65_536
 """The maximum size after decompression. It is four times EC2's limit, and small enough to be parsed within a second."""
@@ -34,7 +32,6 @@ _GENERATED_DOCUMENT_PROBLEM = (
 GENERATED_DOCUMENT_MESSAGE = f"BaseUserData {_GENERATED_DOCUMENT_PROBLEM}"
 """The error message, in every dialect, for a document that already contains the stack's own units."""
 _GZIP_MAGIC = b"\x1f\x8b"
-_WIDE_BOMS = (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _BASE64_PATTERN = re.compile(rb"[A-Za-z0-9+/\s]{8,}={0,2}\s*")
 _PREAMBLE_PATTERN = re.compile(rb"\A\s*(?:---\s*(?=#cloud-config))?")
 """Matches the meaningless text that may precede a document."""
@@ -46,7 +43,8 @@ _DOCUMENT_PREFIXES = (
     b"mime-version:",
     _GZIP_MAGIC,
     codecs.BOM_UTF8,
-    *_WIDE_BOMS,
+    codecs.BOM_UTF16_LE,
+    codecs.BOM_UTF16_BE,
 )
 """The ways in which a document can begin. Text that decodes from base64 to anything else is not an encoded document."""
 
@@ -71,18 +69,8 @@ def decode_document(data: bytes) -> bytes:
         if _GENERATED_PATTERN.search(data[:MAX_DOCUMENT_BYTES].decode(errors="replace")):
             raise ValueError(_GENERATED_DOCUMENT_PROBLEM)
         raise ValueError(f"must have at most {MAX_DOCUMENT_BYTES} bytes when it is unpacked")
-    if data.startswith(_WIDE_BOMS) or b"\0" in data[:4]:
-        raise ValueError(
-            "is UTF-16, which Windows PowerShell writes when it redirects output: save it as UTF-8"
-        )
 
-    try:
-        data.decode()
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"is not UTF-8 at line {line}: save it as UTF-8") from error
-
-    data = data.removeprefix(codecs.BOM_UTF8)
+    data = decode_text(data).encode()
     if b"\n" not in data:
         data = data.replace(b"\r", b"\n")  # Classic Mac OS ended lines with a carriage return.
     stripped = _PREAMBLE_PATTERN.sub(b"", data)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import yaml
 
 from etcd_resize.errors import InvalidRequest
+from etcd_resize.model.formats.text import decode_text
 
 MAX_NESTING_DEPTH = 50
 """How deeply a document may be nested. This is several times what users write."""
@@ -60,9 +61,9 @@ def parse_yaml(config: bytes) -> yaml.Node | None:
     Raises InvalidRequest if the YAML is invalid, is too large, or is not a mapping.
     """
     try:
-        root: yaml.Node | None = yaml.compose(config.decode(), Loader=_LimitedLoader)
-    except UnicodeDecodeError as error:
-        raise InvalidRequest(f"BaseUserData is not UTF-8 at byte {error.start}") from error
+        root: yaml.Node | None = yaml.compose(decode_text(config), Loader=_LimitedLoader)
+    except UnicodeError as error:
+        raise InvalidRequest(f"BaseUserData {error}") from error
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         where = f"line {mark.line + 1}" if mark else "its end"

@@ -306,7 +306,7 @@ def test_disabled_rollback_and_express_mode_get_a_warning(
     assert [note.split()[:2] for note in notes] == [["Warning:", line.partition(" ")[0]]] * is_unsafe
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize(("name", "text"), [("a.toml", TOML), ("a.yaml", YAML)], ids=["toml", "yaml"])
 def test_files_that_windows_saves_have_the_same_settings(
     name: str, text: str, encoding: str, tmp_path: Path
@@ -322,7 +322,10 @@ def test_files_that_windows_saves_have_the_same_settings(
     ("name", "content", "cause"),
     [
         ("a.toml", b"version = 0.1\n<<<<<<< HEAD\n", "at line 2"),
-        ("a.toml", b"version = 0.1\n# K\xf6ln\n", "line 2 is not valid UTF-8"),
+        ("a.toml", b"version = 0.1\n# K\xf6ln\n", "it is not UTF-8 at line 2: save it as UTF-8"),
+        ("a.toml", b"\xef\xbb\xbfversion = 0.1\n\xf6", "it is not UTF-8 at line 2"),
+        ("a.toml", "version = 0.1".encode("utf-16"), "it is not UTF-8 at line 1"),
+        ("a.yaml", "version: 0.1".encode("utf-16-le"), "it is not UTF-8 at line 1"),
         ("a.toml", b"[prod]\ndeploy = 1\n", "prod.deploy must contain names with values"),
         ("a.yaml", b"prod: {}\nprod: {}\n", "prod is there twice (at line 2)"),
         ("a.yaml", b"prod:\n\tdeploy:\n", "line 2"),

@@ -362,10 +362,20 @@ def test_save_leaves_a_comment_above_its_table(run: Run, file: Path, environment
     assert parse_settings(file.read_text(), environment)["role_arn"] == "arn:role"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_save_names_a_byte_order_mark(run: Run, file: Path, encoding: str) -> None:
-    file.write_text(SHIPPED, encoding=encoding)
-    assert "begins with a byte order mark" in run("--save")[2]
+@pytest.mark.parametrize(
+    ("encoding", "cause"),
+    [
+        ("utf-8-sig", "begins with a byte order mark"),
+        ("utf-16", "is not UTF-8 at line 1"),
+        ("utf-16-le", "is not UTF-8 at line 1"),
+        ("latin-1", "is not UTF-8 at line 1"),
+    ],
+)
+def test_save_keeps_a_file_that_sam_cannot_decode(run: Run, file: Path, encoding: str, cause: str) -> None:
+    content = f"# Köln\n{SHIPPED}".encode(encoding)
+    file.write_bytes(content)
+    assert cause in run("--save")[2]
+    assert file.read_bytes() == content
 
 
 def test_save_does_not_replace_a_read_only_file(

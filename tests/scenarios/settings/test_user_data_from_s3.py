@@ -49,7 +49,7 @@ def test_changed_uri_is_read_and_rollback_keeps_old_document() -> None:
 @pytest.mark.parametrize(
     ("document", "message"),
     [
-        (b"\xff\xfe#\0c\0", "BaseUserData is UTF-16"),
+        (b"\xff\xfe#\0c\0", "BaseUserData is not UTF-8 at line 1"),
         (b"#cloud-config\n\tntp: x\n", "BaseUserData is not valid YAML"),
         (
             b"#" * (base_user_data.MAX_DOCUMENT_BYTES + 1),

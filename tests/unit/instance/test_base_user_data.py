@@ -40,8 +40,9 @@ def test_yaml_document_marker_and_cr_line_endings_are_normalized() -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 def test_utf_16_is_refused_with_specific_message(encoding: str) -> None:
-    with pytest.raises(ValueError, match=r"is UTF-16, .*: save it as UTF-8"):
-        base_user_data.decode_document(CONFIG.decode().encode(encoding))
+    for document in (CONFIG, IGNITION):
+        with pytest.raises(ValueError, match=r"is not UTF-8 at line 1: save it as UTF-8, and not as UTF-16"):
+            base_user_data.decode_document(document.decode().encode(encoding))
 
 
 @pytest.mark.parametrize("text", [b"", b"deadbeef", b"hello world", b"dGVzdA=="])
@@ -53,6 +54,7 @@ def test_text_that_resembles_base64_is_not_decoded(text: bytes) -> None:
     ("data", "sentence"),
     [
         (CONFIG.decode().encode("cp1252"), "is not UTF-8 at line 2: save it as UTF-8"),
+        (base64.b64encode(CONFIG.decode().encode("utf-16")), "is not UTF-8 at line 1"),
         (b"#" * (base_user_data.MAX_DOCUMENT_BYTES + 1), "must have at most 65536 bytes"),
         (gzip.compress(b"#" * 50_000_000, mtime=0), "must have at most 65536 bytes"),
         (gzip.compress(CONFIG, mtime=0)[:-9], "is damaged gzip: it is truncated"),
@@ -71,7 +73,7 @@ def test_large_or_damaged_document_is_refused(data: bytes, sentence: str) -> Non
     ("base", "sentence"),
     [
         (b"#cloud-config\n- a\n", "BaseUserData must be a mapping of keys after #cloud-config"),
-        (b"#cloud-config\na: \xff\n", "BaseUserData is not UTF-8 at byte 17"),
+        (b"#cloud-config\na: \xff\n", "BaseUserData is not UTF-8 at line 2"),
         (b"#cloud-config\na: b: c\n", "BaseUserData is not valid YAML at line 2: mapping values are not allowed here"),
         (b"#cloud-config\na:\n\tb: 1\n", "BaseUserData is not valid YAML at line 3: found character '\\t'"),
         (b"#cloud-config\na: \x07\n", "BaseUserData is not valid YAML: unacceptable character #x0007"),

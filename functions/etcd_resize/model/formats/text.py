@@ -22,6 +22,22 @@ _REGEX_TOKEN_PATTERN = re.compile(r"\{[0-9,]+\}|\(\?:|[()|*+?]|(\[(?:\\.|[^]\\])
 """Matches one token of a regular expression, and captures it if it stands for a character of the text."""
 
 
+def decode_text(content: bytes) -> str:
+    """Decode a user's file, which must be UTF-8 with or without a byte order mark.
+
+    Raise UnicodeError for any other encoding. The message has no subject, so that the caller can name the file first.
+    """
+    problem = "is not UTF-8 at line {}: save it as UTF-8, and not as UTF-16 or Latin-1"
+    if b"\0" in content[:4]:  # Without a byte order mark, UTF-16 can pass for UTF-8.
+        raise UnicodeError(problem.format(1))
+
+    try:
+        return content.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise UnicodeError(problem.format(line)) from error
+
+
 def escape_text(text: str | bytes, *, keep: str = "") -> str:
     r"""Replace each unprintable character with a visible escape, such as ``\x1b``, unless it is in ``keep``.
 
