@@ -15,7 +15,7 @@ from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 
 PAGE_FILE = ROOT / "docs/reference/costs.md"
-CLUSTER_SIZES = (3, 7)
+CLUSTER_SIZES = (3, 5, 7)
 CROSS_REGION_GB_PRICE, NAT_GB_PRICE = 0.02, 0.045
 COPY_RETENTION_DAYS = 15
 """How long the lifecycle rule in snapshots.md keeps a copy, including a day as a noncurrent version."""
@@ -32,7 +32,7 @@ without the free tier. [A preview](../guides/resizing.md#preview-a-change) estim
 EXCLUDED_COSTS_SECTION = f"""
 The number of stored snapshots follows from `SnapshotRate` and `SnapshotRetentionDays`, plus the \
 {costs.NONCURRENT_VERSION_DAYS} days for which S3 keeps
-an expired snapshot. Their cost grows with the size of the database, and is almost nothing for Patroni's 20 MB.
+an expired snapshot. [The guide](../guides/snapshots.md#take-snapshots-more-often) prices other intervals, retentions and sizes.
 
 ## What is not included
 
@@ -55,7 +55,8 @@ CloudWatch charges for a custom metric only in the hours in which it receives va
 most metrics only while their value can make an alarm fire, so they cost nothing in a healthy cluster.
 
 With `CloudWatchMetrics=all`, the stack always sends all metrics, and creates a dashboard.
-Together, they cost ${:.2f} a month for {} members, and ${:.2f} for {} members.
+Together, they cost ${totals[0]:.2f} a month for {sizes[0]} members, ${totals[1]:.2f} for {sizes[1]}, \
+and ${totals[2]:.2f} for {sizes[2]}.
 """
 
 
@@ -82,12 +83,8 @@ def render_page() -> str:
         [row for row in estimate_costs(size, CloudWatchMetrics="all") if row not in rows_of_default]
         for size, rows_of_default in zip(CLUSTER_SIZES, default_costs, strict=True)
     ]
-    small_cluster_extra, large_cluster_extra = (
-        sum(dollars for _, dollars in column) for column in extra_costs
-    )
-    all_metrics = ALL_METRICS_SECTION.format(
-        small_cluster_extra, CLUSTER_SIZES[0], large_cluster_extra, CLUSTER_SIZES[1]
-    )
+    extra_totals = [sum(dollars for _, dollars in column) for column in extra_costs]
+    all_metrics = ALL_METRICS_SECTION.format(totals=extra_totals, sizes=CLUSTER_SIZES)
     return f"{PAGE_HEADER}\n{_render_table(default_costs)}{EXCLUDED_COSTS_SECTION}{all_metrics}"
 
 
