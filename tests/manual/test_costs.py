@@ -55,13 +55,15 @@ def test_readme_states_the_total_cost() -> None:
 
 
 @pytest.mark.parametrize(("database", "database_gb"), [("20 MB, as with Patroni", 0.02), ("1 GB", 1)])
-def test_snapshots_page_states_the_costs_of_frequent_snapshots(database: str, database_gb: float) -> None:
+def test_snapshots_page_states_the_costs_of_each_schedule(database: str, database_gb: float) -> None:
     def estimate_total(rate: str, **parameters: str) -> float:
         items = costs.estimate_costs(3, database_gb, SnapshotRate=rate, **parameters)
         return sum(dollars for _, dollars in items)
 
     totals = [
         estimate_total("rate(1 hour)"),
+        estimate_total("rate(1 hour)", SnapshotRetentionDays="90"),
+        estimate_total("rate(1 hour)", SnapshotRetentionDays="365"),
         estimate_total("rate(15 minutes)"),
         estimate_total("rate(5 minutes)"),
         estimate_total("rate(5 minutes)", SnapshotRetentionDays="1"),

@@ -179,6 +179,38 @@ def test_a_cluster_runs_in_a_vpc_of_network_yaml(
     assert playground.delete_stack("network").ok
 
 
+# Test the guide's moves between subnets.
+
+
+def test_guide_adds_a_third_zone_and_moves_only_the_member_whose_subnet_changes(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    blocks = read_command_blocks("docs/guides/networks.md")
+    (add_zone,) = blocks["Add a third availability zone"]
+    (move,) = blocks["Move to other subnets"]
+    first, second, third = playground.get_required_parameters()["SubnetIds"].split(",")
+    world = new_world(playground, "spread")
+    world.resize(3, SubnetIds=f"{first},{second}")
+    desk, ec2 = DocShell(world, tmp_path), playground.client("ec2")
+
+    def list_instances() -> set[str]:
+        return {machine.instance for machine in world.machines}
+
+    original = list_instances()
+    (third_subnet,) = ec2.describe_subnets(SubnetIds=[third])["Subnets"]
+    desk.deploy(add_zone, {"etcd-3": "spread-3", "us-east-1c": third_subnet["AvailabilityZone"]})
+    spread = list_instances()
+    assert len(spread - original) == 1
+    assert f"SubnetIds={first},{second},{third}" in desk.run_commands(["etcd-resize status --parameters"])
+
+    other = playground.nat_subnet_ids[0]
+    examples = {"subnet-a,subnet-b,subnet-c": f"{other},{second},{third}", "rtb-a": playground.route_table_id}
+    printed = desk.deploy(move, examples)
+    assert "\nreplaced: spread-1\n" in printed
+    assert len(list_instances() - spread) == 1
+    world.delete()
+
+
 # Test clients in another VPC.
 
 

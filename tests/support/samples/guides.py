@@ -15,16 +15,11 @@ from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.deployment.roles import service_roles
 from playground.host.tools import ROOT
 from tests.support.account.fake_account import FakeAccount
-from tests.support.account.services import ACCOUNT_ID
-from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
-from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.samples import select_lines
-from tests.support.samples.incidents import connect, create_monitored_stack, read_findings, run
+from tests.support.samples.incidents import connect, create_monitored_stack, run
 
-UPGRADE = f"upgrade 3.7.5#sha256={'a' * 64}"
-"""The upgrade of the guide. The checksum takes the place of the lookup on github.com."""
 USER_DATA = "#cloud-config\npackages: [htop]\n"
 
 
@@ -80,38 +75,8 @@ def show_resize() -> str:
     return run_change("resize 5")
 
 
-def show_status_after_resize() -> str:
-    account = SimulatedCluster(create_changeable_stack()).account
-    run(account, "resize 5")
-    return read_findings(account)
-
-
 def show_replacement() -> str:
     return run_change("replace etcd-2")
-
-
-def show_upgrade() -> str:
-    return select_lines(run_change(UPGRADE), "^etcd: ", "cannot return")
-
-
-def show_status_after_upgrade() -> str:
-    account = SimulatedCluster(create_changeable_stack()).account
-    run(account, UPGRADE)
-    return read_findings(account, "^member ", r"^etcd-\d ")
-
-
-def show_adoption() -> str:
-    world = FakeStack(existing={"old-1": "10.9.0.1", "old-2": "10.9.0.2", "old-3": "10.9.0.3"})
-    world.resize(3)
-    output = run(connect(world), "adopt")
-    return select_lines(output, "takes the cluster over", "^- ", "^    old-", "^Done: remove")
-
-
-def show_user_data() -> str:
-    with enter_empty_folder():
-        Path("user-data.yaml").write_text(USER_DATA, encoding="utf-8")
-        output = run(connect(create_monitored_stack()), "user-data user-data.yaml")
-    return select_lines(output, "^#cloud-", "^packages:")
 
 
 def show_new_user_data() -> str:
@@ -121,40 +86,3 @@ def show_new_user_data() -> str:
         Path("user-data.yaml").write_text(USER_DATA, encoding="utf-8")
         expanded = subprocess.check_output(["sh", "-euc", f"{encode}\necho {command}"], text=True)
     return select_lines(run_change(expanded.removeprefix("etcd-resize ")), "^etcd: ")
-
-
-# --- Snapshots, certificates and alarms ---
-
-
-def show_snapshots() -> str:
-    account = connect(create_monitored_stack())
-    run(account, "snapshot")
-    return run(account, "snapshot --list")
-
-
-def show_list() -> str:
-    """List the clusters. Only the first columns are kept, because the release's number changes."""
-    account = connect(create_monitored_stack())
-    run(account, "snapshot")
-    header, row = run(account, "list").splitlines()
-    width = header.index("release")
-    return f"{header[:width]}…\n{row[:width]}…"
-
-
-def show_clients() -> str:
-    """List the certificates. Their serial numbers are random, so they are shortened."""
-    account = connect(create_monitored_stack(Tls="on"))
-    with enter_empty_folder():
-        run(account, "client add orders --folder orders")
-    return re.sub(r"\b[0-9a-f]{30,}\b", "…", run(account, "client list"))
-
-
-def show_unconfirmed_email() -> str:
-    cluster = SimulatedCluster(create_monitored_stack())
-    run(cluster.account, "status")  # The first call publishes the stack's parameters and outputs.
-
-    topic = f"arn:aws:sns:eu-west-1:{ACCOUNT_ID}:etcd-alarms"
-    cluster.stack.parameters["AlarmEmail"] = "on-call@example.com"
-    cluster.stack.outputs["AlarmEmailTopicArn"] = topic
-    cluster.account.sns.topics[topic] = {"SubscriptionsConfirmed": "0", "SubscriptionsPending": "1"}
-    return read_findings(cluster.account, "has no confirmed subscription")
