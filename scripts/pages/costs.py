@@ -32,7 +32,8 @@ without the free tier. [A preview](../guides/resizing.md#preview-a-change) estim
 EXCLUDED_COSTS_SECTION = f"""
 The number of stored snapshots follows from `SnapshotRate` and `SnapshotRetentionDays`, plus the \
 {costs.NONCURRENT_VERSION_DAYS} days for which S3 keeps
-an expired snapshot. [The guide](../guides/snapshots.md#take-snapshots-more-often) prices other intervals, retentions and sizes.
+an expired snapshot. [The guide](../guides/snapshots.md#take-snapshots-more-often) \
+prices other intervals, retentions and sizes.
 
 ## What is not included
 
