@@ -15,7 +15,7 @@ import re
 from collections.abc import Sequence
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.instance import base_user_data, instance_files
+from etcd_resize.instance import base_user_data, dialect_checks, instance_files, mime
 from etcd_resize.instance.instance_files import (
     PROFILE_PATH,
     SYSTEMD_UNIT_DIR,
@@ -85,7 +85,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             "EtcdImage does not work with Dialect=cloud-init: leave it empty, and set EtcdVersion"
         )
     if base and not spec.already_validated:
-        base_user_data.validate_cloud_init_document(base)
+        dialect_checks.validate_cloud_init_document(base)
 
     upgrade_hour = _UPGRADE_HOURS[instance_files.get_maintenance_slot(spec) % len(_UPGRADE_HOURS)]
     script = join_lines(
@@ -101,9 +101,9 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
     ).encode()
 
     return (
-        base_user_data.build_multipart(
-            base_user_data.wrap_as_mime_part(base),
-            base_user_data.build_mime_part("text/cloud-boothook", script),
+        mime.build_multipart(
+            mime.wrap_as_mime_part(base),
+            mime.build_mime_part("text/cloud-boothook", script),
         )
         if base
         else script
@@ -119,10 +119,8 @@ def render_fetcher(url: str, sha256: str) -> bytes:
     (https://docs.cloud-init.io/en/latest/explanation/format.html).
     """
     fetch_request = json.dumps({"url": url, "sha256": sha256}, separators=(",", ":"))
-    handler = base_user_data.build_mime_part("text/part-handler", read_program("fetch_user_data.py").encode())
-    return base_user_data.build_multipart(
-        handler, base_user_data.build_mime_part(_FETCH_CONTENT_TYPE, fetch_request.encode())
-    )
+    handler = mime.build_mime_part("text/part-handler", read_program("fetch_user_data.py").encode())
+    return mime.build_multipart(handler, mime.build_mime_part(_FETCH_CONTENT_TYPE, fetch_request.encode()))
 
 
 def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:

@@ -14,7 +14,7 @@ import base64
 import shlex
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.instance import base_user_data, instance_files
+from etcd_resize.instance import dialect_checks, instance_files
 from etcd_resize.instance.instance_files import (
     JOIN_FILE,
     SYSTEMD_UNIT_DIR,
@@ -68,7 +68,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             f" The image's {ETCD_UNIT} runs its own etcd"
         )
     if base and not spec.already_validated:
-        base_user_data.validate_coreos_cloud_config(base)
+        dialect_checks.validate_coreos_cloud_config(base)
 
     return join_lines(
         "#!/bin/bash",

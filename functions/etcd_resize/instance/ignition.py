@@ -18,7 +18,7 @@ from typing import Any
 from urllib.parse import quote
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.instance import base_user_data, instance_files
+from etcd_resize.instance import dialect_checks, instance_files
 from etcd_resize.instance.instance_files import PROFILE_PATH, render_etcdctl_shell_profile
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
@@ -106,7 +106,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
     }
 
     if base and not spec.already_validated:
-        base_user_data.validate_ignition_document(base)
+        dialect_checks.validate_ignition_document(base)
     merge = [
         _build_inline_merge_entry(part_text)
         for part_text in (base, _dump_compact_json(stack_document))

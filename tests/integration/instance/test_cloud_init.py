@@ -22,7 +22,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Retryable
-from etcd_resize.instance import base_user_data, instance_files, userdata
+from etcd_resize.instance import instance_files, mime, userdata
 from etcd_resize.instance.agent import AgentClient, build_join_command
 from etcd_resize.instance.cloud_init import render, render_fetcher
 from etcd_resize.model.identity import Identity
@@ -278,9 +278,7 @@ def test_etcd_is_installed_before_user_scripts_and_starts_after_them(
 ) -> None:
     """The script first reboots the machine, then is interrupted by a power failure, and finally mounts a volume."""
     member = build_spec(f"{net.prefix}.1.11")
-    script = base_user_data.build_multipart(
-        base_user_data.build_mime_part("text/x-shellscript-per-boot", PER_BOOT_SCRIPT)
-    )
+    script = mime.build_multipart(mime.build_mime_part("text/x-shellscript-per-boot", PER_BOOT_SCRIPT))
     clocks = {"etc/chrony/chrony.conf": "pool x\n", "etc/ntpsec/ntp.conf": "pool x"}
 
     def write_ntp_configuration(root: Path) -> None:
@@ -383,15 +381,13 @@ def test_release_with_a_wrong_checksum_is_reported_and_not_unpacked(
 
 # --- A document that does not fit into the UserData is fetched ---
 
-LARGE_DOCUMENT = base_user_data.build_multipart(
-    base_user_data.build_mime_part(
+LARGE_DOCUMENT = mime.build_multipart(
+    mime.build_mime_part(
         "text/cloud-config",
         f"{BASE_USER_DATA}# {base64.b64encode(bytes(range(256)) * 60).decode()}\n".encode(),
     ),
-    base_user_data.build_mime_part(
-        "text/cloud-boothook", b"#cloud-boothook\n#!/bin/sh\necho early >>/root/order\n"
-    ),
-    base_user_data.build_mime_part("text/x-shellscript", b"#!/bin/sh\necho late >>/root/order\n"),
+    mime.build_mime_part("text/cloud-boothook", b"#cloud-boothook\n#!/bin/sh\necho early >>/root/order\n"),
+    mime.build_mime_part("text/x-shellscript", b"#!/bin/sh\necho late >>/root/order\n"),
 )
 """A document that exceeds EC2's limit for UserData."""
 

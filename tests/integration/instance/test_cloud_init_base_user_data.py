@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from etcd_resize.instance import base_user_data
+from etcd_resize.instance import mime
 from etcd_resize.instance.userdata import render
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
@@ -129,8 +129,8 @@ def run_in_container(release: str, script: str, *documents: bytes) -> list[str]:
 @EACH_DEBIAN_RELEASE
 def test_stack_changes_only_the_files_of_etcd_and_the_hour_of_upgrades(release: str) -> None:
     kinds = {"plain": USER_CLOUD_CONFIG.replace("\n", "\r\n"), **ORDER_LOGGING_SCRIPTS}
-    document = base_user_data.build_multipart(
-        *(base_user_data.build_mime_part(f"text/{kind}", text.encode()) for kind, text in kinds.items())
+    document = mime.build_multipart(
+        *(mime.build_mime_part(f"text/{kind}", text.encode()) for kind, text in kinds.items())
     )
     spec = MemberSpec(Identity("etcd", "etcd-1", "10.0.0.1"), "")
     without_stack = set(run_in_container(release, LIST_CHANGES_SCRIPT, document))

@@ -21,7 +21,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.instance import base_user_data, ignition, instance_files
+from etcd_resize.instance import ignition, ignition_schema, instance_files
 from etcd_resize.instance.instance_files import PROFILE_PATH
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
 from tests.support.machines.ignition import (
@@ -166,21 +166,21 @@ def test_ignition_validate_rejects_an_invalid_document() -> None:
     )
 
 
-def build_example(schema: base_user_data.Schema) -> Any:
+def build_example(schema: ignition_schema.Schema) -> Any:
     """Build a value that has every key of this schema, except keys that are newer than the stack's documents."""
     if isinstance(schema, dict):
         return {
             key: build_example(inner)
             for key, inner in schema.items()
-            if key not in base_user_data._MIN_VERSION_BY_KEY
+            if key not in ignition_schema._MIN_VERSION_BY_KEY
         }
     if isinstance(schema, list):
         return [build_example(schema[0])]
-    return {base_user_data.STRING: "/x", base_user_data.INTEGER: 1, base_user_data.BOOLEAN: True}[schema]
+    return {ignition_schema.STRING: "/x", ignition_schema.INTEGER: 1, ignition_schema.BOOLEAN: True}[schema]
 
 
 def test_ignition_knows_every_key_that_the_schema_allows() -> None:
-    document = build_example(base_user_data._IGNITION_SCHEMA)
+    document = build_example(ignition_schema._IGNITION_SCHEMA)
     document["ignition"]["version"] = ignition.SPEC_VERSION
     output = run_ignition_validate(json.dumps(document).encode())
     assert "error at $." in output  # Ignition has read all keys, and rejects only the values.

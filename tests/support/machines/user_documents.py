@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize.instance import base_user_data
+from etcd_resize.instance import mime
 
 ACCEPTED_DOCUMENTS = {
     "another etcd in the same place": """\
@@ -84,6 +84,4 @@ RUNS_ETCD_DOCUMENT = "#!/bin/sh\netcd --data-dir /srv/store\n"
 
 def combine_documents(*documents: str) -> bytes:
     """Combine several documents into one multipart document."""
-    return base_user_data.build_multipart(
-        *(base_user_data.build_mime_part("text/plain", text.encode()) for text in documents)
-    )
+    return mime.build_multipart(*(mime.build_mime_part("text/plain", text.encode()) for text in documents))

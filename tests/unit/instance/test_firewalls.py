@@ -9,8 +9,8 @@ from urllib.parse import quote
 
 import pytest
 
-from etcd_resize.instance.base_user_data import build_mime_part, build_multipart
 from etcd_resize.instance.firewalls import find_firewall
+from etcd_resize.instance.mime import build_mime_part, build_multipart
 
 SCRIPT = "#!/bin/sh\n# Das schützt die Instanz, und zwar von ihrem ersten Start an.\niptables -P INPUT DROP\n".encode()
 PACKED_SCRIPT = base64.b64encode(gzip.compress(SCRIPT, mtime=0)).decode()
