@@ -79,8 +79,11 @@ def _describe_private_key_conflict(bundle: Mapping[str, str], stored: Mapping[st
     Return an empty string if the key belongs to the shared client certificate of any stack. That includes a deleted
     stack of the same name.
     """
+    if stored[KEY_FILE] == bundle[KEY_FILE]:
+        return ""
+
     certificate = find_certificate_of_private_key(stored)
-    if stored[KEY_FILE] == bundle[KEY_FILE] or (certificate and certificate.is_shared):
+    if certificate and certificate.is_shared:
         return ""
     return "a private key that is not known to be that of a shared bundle"
 
