@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import os
+import signal
 import sys
 
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual.topics import Manual, UnknownTopicError, load_manual
-from etcd_resize_cli.terminal.pager import page_text
 from etcd_resize_cli.terminal.screen import get_terminal_width, wrap_text
 
 TERMINAL_LINK_FORMAT = "{label} (`{target}`)"
@@ -30,11 +31,26 @@ def print_topic(topic: str) -> int:
     Unlike the ``run`` of other subcommands, this takes no account, so it works with a broken AWS configuration.
     """
     try:
-        page_text(_format_topic(topic, get_terminal_width(sys.stdout)))
+        _page_text(_format_topic(topic, get_terminal_width(sys.stdout)))
     except CommandError as error:
         print(error, file=sys.stderr)
         return 1
     return 0
+
+
+def _page_text(text: str) -> None:
+    """Show a text in the user's pager. Without a terminal or a pager, print it."""
+    import click  # noqa: PLC0415 - every command imports this module
+
+    # less then exits if the text fits, shows its styles, and leaves it on the screen, so that commands can be copied.
+    os.environ["LESS"] = f"-FRX {os.environ.get('LESS', '')}"
+    if sys.stdout.isatty():  # The user may quit the pager before it has read the whole text.
+        signal.signal(signal.SIGPIPE, signal.SIG_IGN)
+
+    try:
+        click.echo_via_pager(text, color=True)
+    except (OSError, ValueError) as error:
+        raise CommandError(f"cannot show the text: {error}. To use no pager, set PAGER=cat") from error
 
 
 def _format_topic(topic: str, width: int | None) -> str:

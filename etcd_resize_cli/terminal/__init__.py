@@ -1,1 +1,1 @@
-"""Write to the terminal: tables, progress and long texts, with control characters escaped."""
+"""Write to the terminal: tables and progress, with control characters escaped."""

@@ -25,7 +25,6 @@ MECHANISM = {
     "countdown.py:_can_read_terminal",
 }
 EXEMPTIONS = {
-    "pager.py:_is_interactive": "It only checks whether there is a terminal.",
     "role.py:_announce_default_role": "The new role belongs to no cluster, and CloudFormation creates it only once.",
 }
 FIXED_TERMS = {

@@ -40,7 +40,6 @@ from etcd_resize_cli.etcdctl.arguments import EtcdctlArguments
 from etcd_resize_cli.etcdctl.process import run_etcdctl
 from etcd_resize_cli.restart import procedure
 from etcd_resize_cli.subcommands import why
-from etcd_resize_cli.terminal import pager
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 
 def clean_up():
@@ -84,9 +83,6 @@ def restart():
 
     procedure.instance_power.stop_and_start_instance = stop_and_start
     procedure._restart_instances(None, ["i-1"], None)
-
-def page():
-    return pager._run_pager("trap 'echo restored; exit 0' INT; echo waiting; while :; do sleep 0.1; done", "")
 
 def relay():
     relay = SimpleNamespace(urls={}, forward_call=print, has_unresolved_write=True)
@@ -155,7 +151,6 @@ def press_ctrl_c(shell: subprocess.Popen[str]) -> tuple[str, str]:
         ("swallow", "", []),
         ("finalize", "", ["note"]),
         ("restart", "started\n", [FINISHING_RESTART_MESSAGE, INTERRUPTED]),
-        ("page", "restored\n", []),
     ],
 )
 def test_ctrl_c_ends_the_loop_after_the_cleanup(scenario: str, output: str, messages: list[str]) -> None:
