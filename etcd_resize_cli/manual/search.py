@@ -17,6 +17,8 @@ from itertools import pairwise
 from etcd_resize_cli.manual.topics import Manual, get_topic, list_links, split_sections
 
 MAX_LISTED_PAGES = 8
+MAX_WORDS = 40
+"""How many words of a search count. Ranking a pasted log would take minutes."""
 MIN_PREFIX_LENGTH = 4
 """A word of at least this length also matches longer words, as ``cert`` matches ``certificate``."""
 
@@ -111,7 +113,8 @@ def _build_query(words: str) -> str:
     Only letters and digits are kept, so no input is an operator. The parts of a word like ``lost-quorum`` must stand
     together, so a mistyped topic or path matches nothing.
     """
-    terms = [" ".join(parts) for word in words.split() if (parts := re.findall(r"[^\W_]+", word))]
+    first_words = words.split()[:MAX_WORDS]
+    terms = [" ".join(parts) for word in first_words if (parts := re.findall(r"[^\W_]+", word))]
     phrases = [f'"{term}"*' if len(term) >= MIN_PREFIX_LENGTH else f'"{term}"' for term in terms]
     pairs = [f"{first} + {second}" for first, second in pairwise(phrases)]
     return " OR ".join(phrases + pairs)

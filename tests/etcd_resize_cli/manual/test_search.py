@@ -134,3 +134,9 @@ def test_question_without_a_known_word_gets_one_message(
         "",
         f"there is no topic {words}. Run etcd-resize help to list all topics\n",
     )
+
+
+def test_only_the_first_words_of_a_pasted_log_count() -> None:
+    pages = {"first.md": "# Title\n\nA lease.", "last.md": "# Title\n\nA zebra."}
+
+    assert list_found_paths(pages, "lease " * 10_000 + "zebra") == ["first.md"]
