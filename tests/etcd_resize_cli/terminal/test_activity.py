@@ -6,6 +6,7 @@ import io
 import re
 import sys
 import termios
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import wait
@@ -34,17 +35,20 @@ def stay_busy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> StayBusy:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(activity, "SILENCE_SECONDS", 0.0)
     monkeypatch.setattr(activity, "REFRESH_SECONDS", 0.002)
-    refreshes: list[str] = []
+    refreshes: list[threading.Thread] = []
     refresh = activity._status_line.refresh
 
     def refresh_and_count(description: str) -> None:
         refresh(description)
-        refreshes.append(description)
+        refreshes.append(threading.current_thread())
+
+    def is_refreshing() -> bool:
+        return bool(refreshes) and refreshes[-1].is_alive()
 
     def wait_for_refreshes() -> None:
         expected = len(refreshes) + 2
-        deadline = time.monotonic() + 1  # Nothing is refreshed if the line is disabled.
-        while len(refreshes) < expected and (refreshes or time.monotonic() < deadline):
+        deadline = time.monotonic() + 1  # Nothing is refreshed if the line is disabled, or has ended.
+        while len(refreshes) < expected and (is_refreshing() or time.monotonic() < deadline):
             time.sleep(0.002)
 
     monkeypatch.setattr(activity._status_line, "refresh", refresh_and_count)
