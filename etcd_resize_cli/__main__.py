@@ -6,11 +6,12 @@ import argparse
 import atexit
 import gc
 import io
+import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import cache, partial
 from itertools import pairwise
 from typing import TYPE_CHECKING
@@ -38,7 +39,6 @@ with die_on_interrupt():
         ONLINE_SUBCOMMAND_NAMES,
         SUBCOMMANDS,
         SUBCOMMANDS_BY_HELP_SECTION,
-        Output,
     )
     from etcd_resize_cli.subcommands.help import print_topic
     from etcd_resize_cli.subcommands.inputs import list_argument_texts, read_global_options
@@ -56,7 +56,7 @@ with die_on_interrupt():
         handle_unraisable_error,
         print_notes_and_terminate,
     )
-    from etcd_resize_cli.terminal.streams import escape_output, filter_output, wrap_output
+    from etcd_resize_cli.terminal.output import MessageHandler, configure_output, print_text, print_to_stderr
 
 if TYPE_CHECKING:
     from etcd_resize_cli.cloud.session.account import Account
@@ -90,7 +90,7 @@ class PrintVersionAction(argparse.Action):
         release = release_files.load_template()["Metadata"]["AWS::ServerlessRepo::Application"][
             "SemanticVersion"
         ]
-        print(f"{parser.prog} {release} (build {release_files.get_build_checksum()})")
+        print_text(f"{parser.prog} {release} (build {release_files.get_build_checksum()})")
         parser.exit()
 
 
@@ -155,16 +155,16 @@ def main(argv: list[str] | None = None) -> int:
         # Python's last garbage collection would scan all of boto3's service models, and delay the exit.
         atexit.register(gc.freeze)
         _configure_standard_streams()
+        logging.lastResort = MessageHandler(logging.WARNING)
 
     command_line = sys.argv[1:] if argv is None else argv
     status: object = 1
     try:
-        # These filters are installed first, so that they see the text after all other filters have changed it.
         with show_activity(is_enabled=not _asks_for_json(command_line)), ExitStack() as output_context:
-            with wrap_output(includes_stdout=False), report_activity("starting"):
+            with report_activity("starting"):
                 arguments = _parse_arguments(command_line or ["--help"])
             output = SUBCOMMANDS[arguments.command].classify_output(arguments)
-            output_context.enter_context(wrap_output(includes_stdout=output is Output.MESSAGES))
+            output_context.enter_context(configure_output(stdout=output))
 
             if arguments.command == "help":
                 return (status := print_topic(" ".join(arguments.topic)))
@@ -180,7 +180,7 @@ def main(argv: list[str] | None = None) -> int:
     finally:
         spec = SUBCOMMANDS.get(_extract_command_name(command_line))
         if status and spec and spec.stdout_after_error:
-            print(spec.stdout_after_error)
+            print_text(spec.stdout_after_error)
         if argv is None:
             exit_if_interrupted()
 
@@ -224,7 +224,7 @@ def _run_command_and_report_errors(
     """Run the subcommand, and return its exit status.
 
     An expected exception is printed without a traceback, and results in the status 1. The run is recorded in the local
-    command history if the subcommand declares that. Until ``output_context`` is closed, the output is filtered.
+    command history if the subcommand declares that. The settings of the output last until ``output_context`` closes.
     """
     record_run: Callable[[str], None] = lambda _: None  # noqa: E731
     # These imports load boto3, which takes a second. --help should not wait for it.
@@ -242,16 +242,16 @@ def _run_command_and_report_errors(
         if not (spec.creates_environment and selection.chooses_new_environment(options)):
             options = selection.resolve_global_options(options, needs_stack=spec.needs_stack)
         vars(arguments).update(options.target)
-        with _install_output_filters(arguments, output_context):
-            account = Account(options.region, options.profile)
-            name = _get_stack_name(options, selection.describe_origin_of_stack_name(typed_options))
-            name = _replace_stack_id_with_name(account, name, arguments)
-            options = read_global_options(arguments)
-            output_context.enter_context(mark_unavailable_advice(account, name, arguments))
+        output_context.enter_context(_complete_advised_commands(arguments))
+        account = Account(options.region, options.profile)
+        name = _get_stack_name(options, selection.describe_origin_of_stack_name(typed_options))
+        name = _replace_stack_id_with_name(account, name, arguments)
+        options = read_global_options(arguments)
+        output_context.enter_context(mark_unavailable_advice(account, name, arguments))
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
             if spec.needs_stack:
                 for note in selection.list_notes(options, name, account.region):
-                    print(note, file=sys.stderr)
+                    print_to_stderr(note)
         if spec.is_recorded:
             record_run = partial(command_history.record_command_run, account, name, command_line)
         record_run("")
@@ -274,17 +274,17 @@ def _run_command_and_report_errors(
         cause = (is_from_store and error.__cause__) or error
         text = denials.format_denial(cause) or _format_error(cause)
         record_run(text)
-        print(*filter(None, [text, outages.describe_failed_call(cause)]), sep="\n", file=sys.stderr)
+        print_to_stderr(*filter(None, [text, outages.describe_failed_call(cause)]), sep="\n")
         # The stack may be partly deleted, so only ``status`` can tell whether a repair helps.
         if remedy := look_up_runtime_remedy(str(cause), has_intact_stack=False):
-            print(f"What to do: {remedy}", file=sys.stderr)
+            print_to_stderr(f"What to do: {remedy}")
         for line in (*format_reading_hints(text), *getattr(error, "__notes__", ())):
-            print(line, file=sys.stderr)
+            print_to_stderr(line)
         if isinstance(error, UpdateError):
             from etcd_resize_cli.diagnosis.output.next_step import fetch_advice  # noqa: PLC0415
 
             if advice := fetch_advice(account, name, options.format_target()):
-                print(f"\n{advice}", file=sys.stderr)
+                print_to_stderr(f"\n{advice}")
         return 1
     denials.warn_about_skipped_steps()
     return status
@@ -312,27 +312,15 @@ def _replace_stack_id_with_name(account: Account, name_or_id: str, arguments: ar
     return name
 
 
-@contextmanager
-def _install_output_filters(arguments: argparse.Namespace, output_context: ExitStack) -> Iterator[None]:
-    """Add the user's stack, region and profile to advised commands, and escape control characters.
-
-    The ``with`` block may add filters between these two. The escaping must be the outermost, so that the console can
-    bypass it.
-    """
-    output = SUBCOMMANDS[arguments.command].classify_output(arguments)
+def _complete_advised_commands(arguments: argparse.Namespace) -> AbstractContextManager[None]:
+    """Add the user's stack, region and profile to the commands that messages advise during the ``with`` block."""
     typed_texts = list_argument_texts(arguments)
 
     def complete_commands(text: str) -> str:
         # The options are read for each text, because the ``with`` block may replace the stack's ID with its name.
         return add_global_options(text, read_global_options(arguments), ONLINE_SUBCOMMAND_NAMES, typed_texts)
 
-    output_context.enter_context(filter_output(complete_commands, includes_stdout=output is Output.MESSAGES))
-    try:
-        yield
-    finally:
-        output_context.enter_context(
-            filter_output(escape_output, includes_stdout=output is not Output.VERBATIM)
-        )
+    return configure_output(add_global_options=complete_commands)
 
 
 def _format_error(error: BaseException) -> str:

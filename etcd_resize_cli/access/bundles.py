@@ -5,7 +5,6 @@ from __future__ import annotations
 import fcntl
 import math
 import os
-import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -19,6 +18,7 @@ from etcd_resize.model.formats.text import escape_text
 from etcd_resize_cli.access.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal import formatting
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 BUNDLE_FILE_NAMES = {"ETCDCTL_CACERT": CA_FILE, "ETCDCTL_CERT": CERTIFICATE_FILE, "ETCDCTL_KEY": KEY_FILE}
 DEFAULT_INSTALL_PATH = Path("/etc/etcd-client")
@@ -56,7 +56,7 @@ class FolderStore:
                     if not self.moves_conflicts_aside:
                         raise CommandError(f"{self.path} has {conflict}: {self.remedy}")
                     backup = self._move_files_to_backup_folder(files)
-                    print(f"{self.path} had {conflict}. The old files are now in {backup}.", file=sys.stderr)
+                    print_to_stderr(f"{self.path} had {conflict}. The old files are now in {backup}.")
                 yield
             finally:
                 if is_new and not any(self.path.iterdir()):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -23,6 +22,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.cloud.session.config_folder import get_config_folder
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 OWNER_FILE_NAME = "account"
 """The file that holds the ID of the AWS account which a folder's certificates belong to."""
@@ -50,7 +50,7 @@ def download_certificates_and_build_etcdctl_exports(account: Account, stack: Sta
 
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
     if note := describe_proxy(variables["ETCDCTL_ENDPOINTS"], os.environ):
-        print(note, file=sys.stderr)
+        print_to_stderr(note)
     # etcdctl prefers SRV discovery to the endpoints.
     return ["unset ETCDCTL_DISCOVERY_SRV", *exports]
 

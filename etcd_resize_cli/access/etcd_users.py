@@ -6,7 +6,6 @@ The maintenance function makes the changes in etcd.
 from __future__ import annotations
 
 import secrets
-import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,6 +26,7 @@ from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal import formatting
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
+from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
 AUTH_DISABLED_NOTICE = (
     "Authentication is not enabled yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
@@ -77,7 +77,7 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
         extraction = " | jq -r .password" if user.has_certificate else ""
         hint = "The password is in the secret" if user.is_root else "Add the password to the settings below"
         notes.append(f"{hint}. This prints it: {command}{extraction}")
-    print(*notes, sep="\n", file=sys.stderr)
+    print_to_stderr(*notes, sep="\n")
 
     printed_password = "" if user.secret else password
     if user.is_root:
@@ -86,7 +86,7 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
         endpoints = get_endpoints_and_warn_about_addresses(stack)
         domain = stack.outputs.get("Domain", "")
         settings = bundles.format_patroni_settings(endpoints, domain, folder, name, printed_password)
-    print(*settings, sep="\n")
+    print_text(*settings, sep="\n")
 
 
 def _add_user_without_certificate(account: Account, stack: Stack, user: NewUser, password: str) -> list[str]:
@@ -172,7 +172,7 @@ def _create_etcd_user(account: Account, stack: Stack, user: NewUser, password: s
 def remove_user(account: Account, stack: Stack, name: str) -> None:
     """Remove a user from etcd. Its keys stay."""
     send_request(account, stack, operations.RemoveUser(name))
-    print(f"The user {name} is removed, and can no longer read or write.")
+    print_text(f"The user {name} is removed, and can no longer read or write.")
     with denials.skip_on_error("check that an administrator remains", CommandError):
         response = send_request(account, stack, operations.ListUsers())
         if response["Authentication"] == "enabled":
@@ -182,12 +182,12 @@ def remove_user(account: Account, stack: Stack, name: str) -> None:
 def print_users(account: Account, stack: Stack) -> None:
     """Print the users with their permissions to stdout, and all notes to stderr."""
     response = send_request(account, stack, operations.ListUsers())
-    print(*formatting.format_table(list(response["Users"].items())), sep="\n")
+    print_text(*formatting.format_table(list(response["Users"].items())), sep="\n")
     notes = [
         _format_unreadable_prefixes_warning(response),
         AUTH_DISABLED_NOTICE if response["Authentication"] == "disabled" else "",
     ]
-    print(*filter(None, notes), sep="\n", file=sys.stderr)
+    print_to_stderr(*filter(None, notes), sep="\n")
     if response["Authentication"] == "enabled":
         _warn_if_no_administrator(account, stack, response)
 
@@ -205,7 +205,7 @@ def _warn_if_no_administrator(account: Account, stack: Stack, listing: operation
             certificates = Application(account, stack, "").list_certificates()
             administrators -= {certificate.name for certificate in certificates if certificate.kubernetes}
     if not administrators:
-        print(NO_ADMINISTRATOR_WARNING, file=sys.stderr)
+        print_to_stderr(NO_ADMINISTRATOR_WARNING)
 
 
 def _format_unreadable_prefixes_warning(response: operations.UserListing) -> str:
@@ -229,19 +229,19 @@ def confirm_and_enable_or_disable_auth(
             *filter(None, [_format_unreadable_prefixes_warning(response)]),
             OLD_PATRONI_WARNING,
         ]
-        print(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
+        print_text(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
         _warn_if_no_administrator(account, stack, response)
         prompt.confirm(
             response, lambda: send_request(account, stack, operations.ListUsers()), _get_lockout_terms
         )
     else:
-        print("After this, each client can read and write all keys, also without a user.")
+        print_text("After this, each client can read and write all keys, also without a user.")
         prompt.confirm_fixed_terms()
 
     request = (
         operations.EnableAuthentication() if action == "enable-auth" else operations.DisableAuthentication()
     )
-    print(f"Authentication is {send_request(account, stack, request)['Authentication']}.")
+    print_text(f"Authentication is {send_request(account, stack, request)['Authentication']}.")
 
 
 def _get_lockout_terms(listing: operations.UserListing) -> Terms:

@@ -1,7 +1,7 @@
 """Make each command that a message advises address the stack, region and profile that the user has chosen.
 
 The advice comes from many modules, and from the Lambda functions of all releases, which do not know the user's
-options. The options are therefore added when a message is written.
+options. The options are therefore added when a message is finished.
 
 Two kinds of text are never taken for advice: the user's own arguments, and anything in quotes. The latter covers JSON,
 the values in printed commands and settings, and etcd's keys and names, which ``format_name`` quotes if they have a

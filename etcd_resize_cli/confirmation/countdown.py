@@ -14,6 +14,7 @@ from etcd_resize_cli.confirmation.baseline import Baseline
 from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal.activity import hide_activity
+from etcd_resize_cli.terminal.output import print_to_stderr
 from etcd_resize_cli.terminal.screen import is_in_foreground
 
 ANNOUNCEMENT_SECONDS = 10.0
@@ -30,16 +31,15 @@ def announce_risks(risks: Iterable[str], *, wait: bool) -> None:
     """
     if not (warnings := [f"Warning: {risk}" for risk in risks]):
         return
-    print(*warnings, sep="\n", file=sys.stderr)
+    print_to_stderr(*warnings, sep="\n")
 
     if not (wait and _can_read_terminal()):
         return
 
     try:
-        print(
+        print_to_stderr(
             f"This starts in {ANNOUNCEMENT_SECONDS:g} seconds. To cancel, press Ctrl-C, or type no and press Enter."
-            " The option --yes skips this wait.",
-            file=sys.stderr,
+            " The option --yes skips this wait."
         )
         with hide_activity():
             is_cancelled = _wait_for_cancellation(time.monotonic() + ANNOUNCEMENT_SECONDS)
@@ -89,7 +89,7 @@ def _wait_for_cancellation(deadline: float) -> bool:
             if answer.lower() in {"n", "no", "y", "yes"}:
                 return answer.lower().startswith("n")
             if answer:  # It may be the next of several pasted commands, which the shell will now never see.
-                print(f"{answer!r} is neither yes nor no, and is ignored.", file=sys.stderr)
+                print_to_stderr(f"{answer!r} is neither yes nor no, and is ignored.")
 
     time.sleep(max(deadline - time.monotonic(), 0))  # After the end of the input, Ctrl-C still works.
     return False

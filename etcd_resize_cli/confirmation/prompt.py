@@ -18,6 +18,7 @@ from etcd_resize_cli.confirmation.baseline import Baseline
 from etcd_resize_cli.confirmation.terms import Terms
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal.activity import hide_activity
+from etcd_resize_cli.terminal.output import print_text
 
 _T = TypeVar("_T")
 
@@ -68,7 +69,7 @@ def _get_empty_terms(_observation: None) -> Terms:
 def _ask_for_stack_name(name: str, action: str, abort_message: str) -> None:
     """Ask the user to type the name of the stack as confirmation. Raise CommandError for any other input."""
     denials.warn_about_skipped_steps()
-    print(f"Type the name of the stack, {name}, to {action}: ", end="", flush=True)
+    print_text(f"Type the name of the stack, {name}, to {action}: ", end="", flush=True)
     with hide_activity():
         user_input = sys.stdin.readline()
     if not user_input:

@@ -65,6 +65,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.stack import member_stacks
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
+from etcd_resize_cli.terminal.output import print_text
 
 
 def delete_cluster(
@@ -110,7 +111,7 @@ def delete_cluster(
         deletion.delete_stack()
 
     if advice := retained_keys.describe_retained_keys(account, stack, options):
-        print(advice)
+        print_text(advice)
     if global_options.stack is None and _is_role_selected_by_name(account, stack):
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
 

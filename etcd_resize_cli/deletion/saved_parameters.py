@@ -18,6 +18,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
 from etcd_resize_cli.stack_parameters import StackParameters
+from etcd_resize_cli.terminal.output import print_text
 
 RESTORE_PARAMETER = "RestoreFrom"
 JOINING_PARAMETERS = ("ExistingEndpoints", "ExistingTlsBucketKey")
@@ -39,12 +40,12 @@ def save_parameters(account: Account, recreation: Recreation, options: GlobalOpt
         parameters = select_parameters(recreation, listed)
         if recreation.snapshot and is_snapshot_of_same_name(account, stack.name, listed.restore_from):
             parameters[RESTORE_PARAMETER] = recreation.snapshot
-        saved_changes.save_in_environment(environment, parameters, tags).show(print)
+        saved_changes.save_in_environment(environment, parameters, tags).show(print_text)
 
     # The file is read again, so that the advice also holds if it could not be edited.
     for environment in _list_used_environments(stack, options, account.region):
         for line in _describe_next_deployment(recreation, environment):
-            print(line)
+            print_text(line)
 
 
 def select_parameters(recreation: Recreation, listed: Mapping[str, str]) -> dict[str, str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -64,6 +63,7 @@ from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.terminal.interruptions import NOT_STARTED_NOTE, report_if_interrupted
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 STACK_CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
 NO_CHANGES_MESSAGES = ("didn't contain changes", "No updates are to be performed")
@@ -542,7 +542,7 @@ class StackChanger:
 
         drift = Drift.from_update(self.name, before.parameters, requested, is_preview=self.dry_run)
         for warning in drift.describe_for_samconfig(options, region, ignored=proven):
-            print(warning, file=sys.stderr)
+            print_to_stderr(warning)
 
     def _wait_for_success(self, watcher: StackWatcher, stack: Stack) -> None:
         """Wait until the stack operation has succeeded, and raise CommandError if it fails."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -23,6 +22,7 @@ from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_par
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection, values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 USER_SETTINGS = ("region", "role_arn", "tags", "notification_arns", OVERRIDES_KEY)
 """The settings which show that an environment is in use. The shipped samconfig file has none of them."""
@@ -138,7 +138,7 @@ def print_samconfig_note(stack: Stack, options: GlobalOptions, region: str) -> N
     """Print a note to standard error if the samconfig file differs from the stack, or has unknown parameters."""
     warn_about_unknown_parameters(options, stack.name, region, stack)
     if note := describe_next_sam_deploy(stack, options, region):
-        print(note, file=sys.stderr)
+        print_to_stderr(note)
 
 
 def describe_next_sam_deploy(stack: Stack, options: GlobalOptions, region: str) -> str:

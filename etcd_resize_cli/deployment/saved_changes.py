@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import editing, selection, values, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment, read_environments
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 NEVER_ADDED_PATTERN = re.compile(r"BaseUserData|EtcdRelease|RestoreFrom|RestoreLeases|Members|Replace\d+")
 """The parameters that are updated where the file lists them, but never added.
@@ -45,7 +45,7 @@ class SaveReport:
         for note in self.notes:
             echo(note)
         for warning in self.warnings:
-            print(warning, file=sys.stderr)
+            print_to_stderr(warning)
 
 
 def save_change(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -12,6 +11,7 @@ from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 
 def warn_about_unknown_parameters(
@@ -28,7 +28,7 @@ def warn_about_unknown_parameters(
         except CommandError as error:  # sam also skips a text that is not of the form Name=Value.
             warnings = [f"Warning: {error}"]
         for warning in warnings:
-            print(warning, file=sys.stderr)
+            print_to_stderr(warning)
 
 
 def describe_unknown_parameters(environment: Environment, stack: Stack | None) -> Iterator[str]:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -38,6 +37,7 @@ from etcd_resize_cli.cloud.functions.function_logs import (
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.awaited_instances import explain_wait
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 WAIT_STEP = "wait"
 _VERBS = {"CREATE_IN_PROGRESS": "creating", "DELETE_IN_PROGRESS": "deleting"}
@@ -91,16 +91,16 @@ class ProgressPrinter:
             self._since = started_at.timestamp() if started_at else time.time()
         with denials.skip_on_error("read the current step", warn_if_denied=False):
             for timestamp, text in self._reader.read_new_steps(stack, self._since):
-                print(format_progress_line(timestamp, text), file=sys.stderr)
+                print_to_stderr(format_progress_line(timestamp, text))
         step = fetch_current_step(self._account, stack)
         if step and step.waiting_for not in {"", self._last_wait_reason}:
-            print(format_progress_line(datetime.now(UTC), f"waiting: {step.waiting_for}"), file=sys.stderr)
+            print_to_stderr(format_progress_line(datetime.now(UTC), f"waiting: {step.waiting_for}"))
             self._last_wait_reason = step.waiting_for
 
         explanation = step.explain_wait(self._account, stack) if step else []
         for line in explanation:
             if line not in self._last_explanation:
-                print(format_progress_line(datetime.now(UTC), line), file=sys.stderr)
+                print_to_stderr(format_progress_line(datetime.now(UTC), line))
         self._last_explanation = explanation or self._last_explanation
 
 

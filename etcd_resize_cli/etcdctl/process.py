@@ -1,4 +1,4 @@
-"""Run etcdctl against the relay's sockets. It inherits the standard streams, so no filter touches its output."""
+"""Run etcdctl against the relay's sockets. It inherits the standard streams, so its output stays as it is."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -15,6 +14,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.etcdctl.arguments import PER_MEMBER_COMMANDS, REFUSED_FLAGS, EtcdctlArguments
 from etcd_resize_cli.etcdctl.relay import Relay
 from etcd_resize_cli.terminal.activity import hide_activity
+from etcd_resize_cli.terminal.output import print_to_stderr
 from etcd_resize_cli.terminal.signals import record_signal
 
 DEFAULT_TIMEOUTS = {"--command-timeout": "30s", "--dial-timeout": "30s"}
@@ -61,9 +61,9 @@ def run_etcdctl(program: str, arguments: EtcdctlArguments, relay: Relay) -> int:
                 status = process.wait()
 
         if relay.has_unresolved_write:
-            print(UNKNOWN_OUTCOME_MESSAGE, file=sys.stderr)
+            print_to_stderr(UNKNOWN_OUTCOME_MESSAGE)
         if status and relay.failure_note:
-            print(relay.failure_note, file=sys.stderr)
+            print_to_stderr(relay.failure_note)
     return status if status >= 0 else SIGNAL_STATUS_OFFSET - status
 
 

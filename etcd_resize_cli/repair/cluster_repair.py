@@ -50,6 +50,7 @@ from etcd_resize_cli.repair.planned_repairs import Repair
 from etcd_resize_cli.repair.stack import member_stacks
 from etcd_resize_cli.repair.state.cluster_connection import ClusterConnection
 from etcd_resize_cli.restart.gate import open_gate
+from etcd_resize_cli.terminal.output import print_text
 
 ELECTION_TIMEOUT_SECONDS = 30.0
 LOG_DELIVERY_TIMEOUT_SECONDS = 15.0
@@ -196,7 +197,7 @@ def confirm_and_recreate_image_parameter(
     parameter = inventory.deleted_image_parameter
     if not (parameter and parameter.can_be_recreated):
         return False
-    print(f"- {parameter.problem}")
+    print_text(f"- {parameter.problem}")
 
     find_parameter = partial(image_parameter.find_deleted_image_parameter, account, stack)
     prompt = Prompt(account, stack, needs_confirmation)
@@ -206,7 +207,7 @@ def confirm_and_recreate_image_parameter(
         image_parameter.recreate_parameter(account, parameter)
     except ClientError as error:  # A missing permission must not block the recovery of the quorum.
         denials.dismiss(error)
-        print(error)
+        print_text(error)
         return False
     return True
 
@@ -288,7 +289,7 @@ def _move_leadership_away(account: Account, stack: Stack, planned: Assessment, s
     preferred = tuple(voter for voter in planned.voters if voter.id == successor_id)
 
     # Without a quorum, a recovery may have to follow, which no lock may block.
-    with open_gate(account, stack, "repair", print, may_overtake=not planned.report.has_quorum) as gate:
+    with open_gate(account, stack, "repair", print_text, may_overtake=not planned.report.has_quorum) as gate:
         gate.reserve(Disruption(Effect.LEAD, preferred, planned))
         transfer = partial(_transfer_leadership, account, stack, gate, slow_leader_id, successor_id)
 
@@ -330,7 +331,7 @@ def _remove_member_and_disarm_corrupt_alarm(
 ) -> None:
     """Remove a member of the assessment ``planned``, and disarm the CORRUPT alarm if it is raised."""
     gateway = ClusterConnection(account, stack).connect_to_cluster()
-    with open_gate(account, stack, "repair", print) as gate:
+    with open_gate(account, stack, "repair", print_text) as gate:
         gate.reserve(_describe_removal(planned, member_id))
         view = _remove_member(account, stack, gate, gateway, planned, member_id)
 

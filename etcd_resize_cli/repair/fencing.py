@@ -18,6 +18,7 @@ from etcd_resize_cli.confirmation.terms import Consequence
 from etcd_resize_cli.diagnosis.checks.quorum import find_unfenced_instances
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.repair.planned_repairs import Repair
+from etcd_resize_cli.terminal.output import print_text
 
 FAILED_ZONE_STOP_TIMEOUT_SECONDS = 15.0
 """How long to wait for a stop if AWS reports that the zone has failed, or if the last stop has failed."""
@@ -87,7 +88,7 @@ def _stop_abandoned_instances(
                 raise
             # The stop protection is on again, and would keep the health function from stopping the instance.
             for warning in permit_automatic_stop(account, [instance]):
-                print(warning)
+                print_text(warning)
             return False
         return True
 
@@ -95,4 +96,4 @@ def _stop_abandoned_instances(
         results = zip(instances, pool.map(try_stop, instances), strict=True)
         running = sorted(instance.label for instance, has_stopped in results if not has_stopped)
     if running:
-        print(f"EC2 still cannot stop {', '.join(running)}.")
+        print_text(f"EC2 still cannot stop {', '.join(running)}.")

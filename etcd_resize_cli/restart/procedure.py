@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -54,6 +53,7 @@ from etcd_resize_cli.restart.starting import (
     wait_while_starting,
 )
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 HEALTH_TIMEOUT_SECONDS = 300.0
 """How long a member may take to become healthy after a restart of its instance, unless it is still starting."""
@@ -258,7 +258,7 @@ def _restart_instances(account: Account, instances: Collection[str], user_data: 
             # If Ctrl-C interrupted the pool's own wait, Python 3.11 would abandon the threads.
             wait_for_futures(restarts)
         except KeyboardInterrupt:
-            print(FINISHING_RESTART_MESSAGE, file=sys.stderr)
+            print_to_stderr(FINISHING_RESTART_MESSAGE)
             raise
 
     for restart in restarts:

@@ -12,6 +12,7 @@ from etcd_resize_cli.deployment.roles.service_roles import choose_service_role_a
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.options import add_yes_option
 from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.output import print_text
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -31,7 +32,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Finish the migration of an existing cluster into the stack, after confirmation."""
     stack = require_updatable(get_project_stack(account, name))
     if not stack.parameters.existing_endpoints:
-        print(f"{name} already owns its cluster, so there is nothing to adopt.")
+        print_text(f"{name} already owns its cluster, so there is nothing to adopt.")
         return 0
 
     changer, _ = choose_service_role_and_prepare_stack(

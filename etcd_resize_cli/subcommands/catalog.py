@@ -5,7 +5,8 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from enum import Enum, auto
+
+from etcd_resize_cli.terminal.output import Output
 
 SAM_ABORT_ARGUMENT = "the-message-above-says-what-to-do"
 """A word that stops sam, which treats it as a parameter without a value."""
@@ -14,17 +15,6 @@ export ETCDCTL_ENDPOINTS=unix:///etcd-resize-connect-has-failed
 false"""
 """A script that makes ``eval`` and every later etcdctl call fail. Otherwise etcdctl would connect to localhost, or to
 the previously selected cluster."""
-
-
-class Output(Enum):
-    """What a subcommand prints to standard output."""
-
-    MESSAGES = auto()
-    """Text for a person. It is escaped and wrapped, and the commands in it get the user's global options."""
-    DATA = auto()
-    """Data that can contain text from etcd. It is only escaped."""
-    VERBATIM = auto()
-    """Input for another program, or text with its own layout. It has no text from etcd, and is not changed."""
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from dataclasses import replace
 
 from etcd_resize.model.maintenance.maintenance_operations import CompactAndDefragment, DefragmentAll
@@ -19,6 +18,7 @@ from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_yes_option
 from etcd_resize_cli.subcommands.output import print_function_response
 from etcd_resize_cli.terminal.activity import report_activity
+from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
 COMPACTION_NOTICE = (
     "This discards the history of all keys. Their current values and the leases stay.\n"
@@ -46,10 +46,10 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     with denials.skip_on_error("check the members' version of etcd", CommandError):
         warning = summary.describe_defragmentation_risk(fetch_health_report(account, stack))
     if warning:
-        print(f"Warning: {warning}", file=sys.stderr)
+        print_to_stderr(f"Warning: {warning}")
 
     if arguments.compact:
-        print(COMPACTION_NOTICE)
+        print_text(COMPACTION_NOTICE)
         prompt = Prompt(account, stack, not arguments.yes, "discard the history")
         prompt.confirm_fixed_terms()
         if not _try_to_save_history(account, stack):
@@ -63,14 +63,14 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     print_function_response(response)
 
     if _is_database_full(account, stack):
-        print("Warning: the alarm NOSPACE remains, so clients still cannot write.", file=sys.stderr)
+        print_to_stderr("Warning: the alarm NOSPACE remains, so clients still cannot write.")
         advice = fetch_advice(
             account,
             name,
             read_global_options(arguments).format_target(),
             default_step="Next: etcd-resize status",
         )
-        print(f"\n{advice}", file=sys.stderr)
+        print_to_stderr(f"\n{advice}")
 
     return 0  # Even with the alarm, a snapshot that is chained to this command must run.
 
@@ -85,11 +85,11 @@ def _try_to_save_history(account: Account, stack: Stack) -> bool:
             uri = request_snapshot(account, stack)
     except denials.CALL_ERRORS as error:
         denials.dismiss(error)
-        print(f"Warning: no snapshot of the history was taken: {error}", file=sys.stderr)
-        print(UNSAVED_HISTORY_NOTICE, file=sys.stderr)
+        print_to_stderr(f"Warning: no snapshot of the history was taken: {error}")
+        print_to_stderr(UNSAVED_HISTORY_NOTICE)
         return False
 
-    print(f"Snapshot: {uri}", flush=True)
+    print_text(f"Snapshot: {uri}", flush=True)
     return True
 
 

@@ -9,6 +9,7 @@ import sys
 
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual.topics import Manual, UnknownTopicError, load_manual
+from etcd_resize_cli.terminal.output import print_to_stderr
 from etcd_resize_cli.terminal.screen import get_terminal_width, wrap_text
 
 TERMINAL_LINK_FORMAT = "{label} (`{target}`)"
@@ -33,7 +34,7 @@ def print_topic(topic: str) -> int:
     try:
         _page_text(_format_topic(topic, get_terminal_width(sys.stdout)))
     except CommandError as error:
-        print(error, file=sys.stderr)
+        print_to_stderr(error)
         return 1
     return 0
 

@@ -14,6 +14,7 @@ from etcd_resize_cli.repair.messages.history_texts import HistoryReport
 from etcd_resize_cli.repair.restore.history import HistorySearch
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.output import print_text
 
 MAX_HOURS = 1_000_000
 
@@ -51,7 +52,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
     # Standard output has the names of keys, so no filter adds the user's options to its commands.
     program = f"etcd-resize {read_global_options(arguments).format_target()}".rstrip()
-    print("\n".join(HistoryReport(result, prefix, hours, program, time.time()).describe()))
+    print_text("\n".join(HistoryReport(result, prefix, hours, program, time.time()).describe()))
     return 0
 
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from etcd_resize_cli.terminal.output import print_text
+
 
 def print_function_response(response: Mapping[str, object]) -> None:
     """Print each field of a Lambda function's response on its own line."""
-    print(*(f"{key}: {value}" for key, value in response.items()), sep="\n")
+    print_text(*(f"{key}: {value}" for key, value in response.items()), sep="\n")

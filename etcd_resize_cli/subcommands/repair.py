@@ -25,6 +25,7 @@ from etcd_resize_cli.subcommands.options import (
 from etcd_resize_cli.subcommands.recoveries import build_stack_operations
 from etcd_resize_cli.subcommands.status import print_problems_and_advice
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
+from etcd_resize_cli.terminal.output import print_text
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -50,7 +51,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     try:
         if arguments.dry_run:
             steps = list(workflow.describe_next_steps()) or [f"{name}: repair has nothing to do."]
-            print(*steps, "This was a dry run: nothing has changed.", sep="\n")
+            print_text(*steps, "This was a dry run: nothing has changed.", sep="\n")
             return 0
         with report_if_interrupted(
             "The remaining stages of the repair have not run. To continue, run this command again."
@@ -70,7 +71,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     )
     is_intact = outcome.is_complete and verdict.is_healthy
     if is_intact and not outcome.has_acted:
-        print(f"{name}: there is nothing to repair.")
-    print(summary.format_health_headline(name, verdict))
+        print_text(f"{name}: there is nothing to repair.")
+    print_text(summary.format_health_headline(name, verdict))
     print_problems_and_advice(account, name, verdict)
     return 0 if outcome.is_complete else 1

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 from etcd_resize.model.formats.text import format_command
@@ -23,6 +21,7 @@ from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment, read_env
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_tag_option, add_vpc_argument
+from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -36,7 +35,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Print the stack's environment for sam. With ``--save``, add its missing settings to the file instead."""
-    echo = partial(print, file=sys.stderr)
     options = read_global_options(arguments)
     file, environment_name = selection.get_environment_location(options)
 
@@ -58,7 +56,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     has_list = writer.has_setting(environment, OVERRIDES_KEY)
     try:
         choice = sam_environment.choose_settings(
-            account, name, chosen, dict(arguments.tag), echo, has_list=has_list
+            account, name, chosen, dict(arguments.tag), print_to_stderr, has_list=has_list
         )
     except sam_environment.PrefixRequired as error:
         commands = (_format_command_for_stack(arguments, stack) for stack in error.stack_names)
@@ -70,7 +68,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         settings = {"profile": options.profile, **settings}
 
     if not arguments.save:
-        print(writer.render_environment(file, environment_name, settings), end="")
+        print_text(writer.render_environment(file, environment_name, settings), end="")
         return 0
 
     changes = writer.select_changes(environment, settings)
@@ -81,11 +79,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     parameters = StackParameters(_read_chosen_parameters(saved, ""))
 
     if OVERRIDES_KEY in changes and not choice.stack:
-        print(f"\n{_describe_network(account, parameters)}")
+        print_text(f"\n{_describe_network(account, parameters)}")
     _advise_on_alarms(file, choice.stack.parameters | parameters if choice.stack else parameters)
     if environment is None and options.config_env is not None:
         selector = format_command(*_list_file_option(options), "--config-env", environment_name)
-        print(f"To use this environment, add {selector} to each command of sam and etcd-resize.")
+        print_text(f"To use this environment, add {selector} to each command of sam and etcd-resize.")
 
     _print_next_step(options, choice, is_incomplete=is_incomplete)
     return 0
@@ -107,7 +105,7 @@ def _describe_network(account: Account, parameters: StackParameters) -> str:
 def _advise_on_alarms(file: Path, parameters: StackParameters) -> None:
     """Say how to get the alarms, unless they will notify somebody after the next deployment."""
     if not parameters.sends_alarms:
-        print(
+        print_text(
             f'\nTo get the alarms, add "AlarmEmail=you@example.com" to {OVERRIDES_KEY} in {file}. After the'
             " deployment, confirm the email that AWS sends."
         )
@@ -124,14 +122,16 @@ def _print_next_step(
     environment_option = ("--config-env", name) if options.config_env is not None else ()
     command = f"sam build && {format_command('sam', 'deploy', *file_option, *environment_option)}"
 
-    print()
+    print_text()
     if is_incomplete:
-        print(f"First compare {file} with the warnings above.")
+        print_text(f"First compare {file} with the warnings above.")
     if choice.stack:
-        print(f"sam applies the file to {choice.stack.name}, and updates that stack to the clone's release.")
+        print_text(
+            f"sam applies the file to {choice.stack.name}, and updates that stack to the clone's release."
+        )
     if not is_in_clone:
-        print("Run sam in a clone of etcd-resize.")
-    print(f"Next: {'etcd-resize delete' if choice.has_failed_creation else command}")
+        print_text("Run sam in a clone of etcd-resize.")
+    print_text(f"Next: {'etcd-resize delete' if choice.has_failed_creation else command}")
 
 
 def _warn_of_unknown_parameters(options: GlobalOptions, stack: Stack | None) -> None:
@@ -139,16 +139,15 @@ def _warn_of_unknown_parameters(options: GlobalOptions, stack: Stack | None) -> 
     with suppress(CommandError):  # A broken file must not prevent printing, and --save reports it.
         if environment := selection.find_environment(options):
             for warning in describe_unknown_parameters(environment, stack):
-                print(warning, file=sys.stderr)
+                print_to_stderr(warning)
 
 
 def _warn_of_earlier_uploads(stack: Stack | None, changes: writer.Settings) -> None:
     """Print a warning if an existing stack gets its own folder only now, because its present files may be shared."""
     if stack and "s3_prefix" in changes:
-        print(
+        print_to_stderr(
             f"Warning: until sam has deployed {stack.name} with these settings, sam delete can delete files that"
-            " other stacks need. Use etcd-resize delete instead",
-            file=sys.stderr,
+            " other stacks need. Use etcd-resize delete instead"
         )
 
 
@@ -199,13 +198,13 @@ def _save_missing_settings(
     if changes:
         writer.save_settings(file, name, changes)
         for section, saved in writer.group_by_section(changes).items():
-            print(f"Saved in [{name}.{section}.parameters] of {file}: {', '.join(saved)}")
+            print_text(f"Saved in [{name}.{section}.parameters] of {file}: {', '.join(saved)}")
     elif warnings:
-        print(f"Nothing was saved, because --save keeps the values that the environment {name} has.")
+        print_text(f"Nothing was saved, because --save keeps the values that the environment {name} has.")
     else:
-        print(f"The environment {name} of {file} lacks no setting.")
+        print_text(f"The environment {name} of {file} lacks no setting.")
 
     environments = read_environments(file)
     for warning in (*warnings, *writer.describe_shared_uploads(environments[name], environments.values())):
-        print(warning, file=sys.stderr)
+        print_to_stderr(warning)
     return is_incomplete

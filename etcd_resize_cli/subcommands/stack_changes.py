@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Mapping, Sequence
 
 from etcd_resize.errors import REPAIR_COMMAND, Refused
@@ -32,6 +31,7 @@ from etcd_resize_cli.errors import UpdateError
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.terminal.interruptions import NOT_STARTED_NOTE, report_if_interrupted
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 STACK_OPTIONS = ("role_arn", "tag", "notification_arn", "termination_protection")
 """The options that take effect only if the stack is created or updated."""
@@ -84,7 +84,7 @@ def list_given_options(arguments: argparse.Namespace, names: Sequence[str]) -> l
 def warn_about_ignored_stack_options(arguments: argparse.Namespace, reason: str) -> None:
     """Print a warning if the command line has options for a stack update that the command does not make."""
     if options := list_given_options(arguments, STACK_OPTIONS):
-        print(f"Warning: this command ignores {', '.join(options)}, because {reason}.", file=sys.stderr)
+        print_to_stderr(f"Warning: this command ignores {', '.join(options)}, because {reason}.")
 
 
 def build_stack_changer(account: Account, name: str, arguments: argparse.Namespace) -> StackChanger:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import sys
 
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.terraform import upload_release_and_generate_terraform_config
 from etcd_resize_cli.subcommands.options import add_vpc_argument
+from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -17,9 +17,5 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Print the Terraform configuration of the stack, for ``etcd-resize terraform > etcd.tf``."""
-    print(
-        upload_release_and_generate_terraform_config(
-            account, name, arguments.vpc, lambda text: print(text, file=sys.stderr)
-        )
-    )
+    print_text(upload_release_and_generate_terraform_config(account, name, arguments.vpc, print_to_stderr))
     return 0

@@ -1,14 +1,13 @@
 """Keep messages from advising a command that would refuse the stack because of its template.
 
 The advice comes from many modules, and from the Lambda functions, which do not know whose template a
-stack has. Such a command is therefore marked when a message is written, and a note at the end says what to do instead.
+stack has. Such a command is therefore marked when a message is finished, and a note at the end says what to do instead.
 """
 
 from __future__ import annotations
 
 import argparse
 import re
-import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
@@ -23,9 +22,9 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line.follow_up import list_literal_patterns
 from etcd_resize_cli.diagnosis.template_replacement import find_replacement_obstacle
 from etcd_resize_cli.manual.topics import format_reading_hints
-from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS, Output
+from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
 from etcd_resize_cli.subcommands.inputs import list_argument_texts
-from etcd_resize_cli.terminal.streams import escape_output, filter_output
+from etcd_resize_cli.terminal.output import configure_output, print_to_stderr
 
 MARK = "[unavailable]"
 """What replaces the program's name in an advised command, so that the command cannot be copied."""
@@ -40,16 +39,14 @@ _STACK_OPTION_PATTERN = re.compile(r"--stack ([\w-]+)")
 @contextmanager
 def mark_unavailable_advice(account: Account, name: str, arguments: argparse.Namespace) -> Iterator[None]:
     """Mark the advised commands that would refuse the stack during the ``with`` block, and then say why."""
-    advice_filter = _AdviceFilter(account, name, list_argument_texts(arguments))
-    output = SUBCOMMANDS[arguments.command].classify_output(arguments)
-
-    with filter_output(advice_filter.mark_commands, includes_stdout=output is Output.MESSAGES):
+    marker = _CommandMarker(account, name, list_argument_texts(arguments))
+    with configure_output(mark_unavailable_commands=marker.mark_commands):
         yield
-    advice_filter.print_reason()
+    marker.print_reason()
 
 
-class _AdviceFilter:
-    """A filter for the messages about one stack. ``arguments`` are the texts that the user has typed."""
+class _CommandMarker:
+    """The marks in the messages about one stack. ``arguments`` are the texts that the user has typed."""
 
     def __init__(self, account: Account, name: str, arguments: Iterable[str]) -> None:
         self._account = account
@@ -72,8 +69,8 @@ class _AdviceFilter:
 
         is_explained = any(self._reason in text for text in self._written)
         explanation = "for the reason above" if is_explained else f"because {self._reason}"
-        note = escape_output(f"A command with the mark {MARK} would refuse {self._name}, {explanation}")
-        print(f"\n{note}", *format_reading_hints(note), sep="\n", file=sys.stderr)
+        note = f"A command with the mark {MARK} would refuse {self._name}, {explanation}"
+        print_to_stderr(f"\n{note}", *format_reading_hints(note), sep="\n")
 
     def _mark_command(self, match: re.Match[str]) -> str:
         subcommand = match["subcommand"]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 
 from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
 from etcd_resize_cli.cloud.iam.roles import BOUNDARY_PARAMETER
@@ -12,6 +11,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.subcommands.options import add_vpc_argument
+from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -30,7 +30,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     print the availability zones for a new VPC instead.
     """
     if arguments.zones:
-        print(networks.choose_zones_for_new_vpc(account, name, arguments.instance_type))
+        print_text(networks.choose_zones_for_new_vpc(account, name, arguments.instance_type))
         return 0
     defaults, notes = networks.get_or_choose_network_parameters(
         account, name, arguments.vpc, arguments.instance_type
@@ -39,8 +39,8 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     defaults |= service_roles.get_missing_role_parameters(account, name)
     if BOUNDARY_PARAMETER not in defaults:
         notes.append(_explain_omitted_boundary(account, name))
-    print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
-    print(*(f"{key}={value}" for key, value in defaults.items()))
+    print_to_stderr(*notes, sep="\n", end="\n" if notes else "")
+    print_text(*(f"{key}={value}" for key, value in defaults.items()))
     return 0
 
 

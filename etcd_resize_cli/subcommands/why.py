@@ -31,6 +31,7 @@ from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual.topics import format_reading_hints
 from etcd_resize_cli.subcommands.inputs import read_global_options
+from etcd_resize_cli.terminal.output import print_text
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
@@ -51,7 +52,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
     failures = get_failures()
     if stack.status.phase == Phase.SUCCEEDED and has_operation_after_failures(client, name, failures):
-        print("A later change has succeeded, so this failure is resolved:")
+        print_text("A later change has succeeded, so this failure is resolved:")
     report = (
         failure_report.explain_failures(account, failures, stack.status, kind=stack.kind)
         or "Nothing has failed."
@@ -65,17 +66,17 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     # CloudFormation can reject the update of such a stack before any function runs, and even without an event.
     for old_name in _list_stacks_before_bridge(account, stack):
         report += f"\n\nNote that {describe_old_stack(old_name)}"
-    print(report, *format_reading_hints(report), sep="\n")
+    print_text(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
-        print(boundary_notice)
+        print_text(boundary_notice)
     if not stack.was_created and (
         bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
     ):
-        print(bucket_notice)
+        print_text(bucket_notice)
 
     known_stack = stack if _is_supported_project_stack(stack) else None
     if advice := fetch_advice(account, name, options.format_target(), printed=report, stack=known_stack):
-        print(f"\n{advice}")
+        print_text(f"\n{advice}")
     return 0
 
 

@@ -10,12 +10,12 @@ import re
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from time import monotonic
 from typing import Any, TextIO
 
+from etcd_resize_cli.terminal.output import escape_output
 from etcd_resize_cli.terminal.screen import CONTROL_SEQUENCE, can_draw_status_line, get_terminal_width
-from etcd_resize_cli.terminal.streams import escape_output, filter_output
 
 SILENCE_SECONDS = 1.0
 """How long the terminal stays silent before the line appears."""
@@ -81,14 +81,13 @@ class _StatusLine:
         finally:
             self.attach(stream)
 
-    def make_room(self, text: str) -> str:
-        """Erase the line for a text that is about to be written, and return that text."""
+    def make_room(self, text: str) -> None:
+        """Erase the line for a text that is about to be written."""
         with self._lock:
             self._erase()
             self._silent_since = monotonic()
             if visible := re.sub(CONTROL_SEQUENCE, "", text):
                 self._is_row_free = visible.endswith("\n")
-        return text
 
     def refresh(self, description: str) -> None:
         """Draw the line, unless there is recent output, or another text such as a spinner has the cursor's row."""
@@ -116,16 +115,27 @@ class _StatusLine:
                 self._stream.flush()
 
 
+class _SharedStream:
+    """A standard stream that shares the terminal with the status line."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> int:
+        _status_line.make_room(text)
+        return self._stream.write(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
 _activities = _Activities()
 _status_line = _StatusLine()
 
 
 @contextmanager
 def show_activity(*, is_enabled: bool) -> Iterator[None]:
-    """Show the current activity on standard error during the block, if that is a terminal.
-
-    Enter this block before those of other output filters, so that it sees all text that reaches the terminal.
-    """
+    """Show the current activity on standard error during the block, if that is a terminal."""
     if not (is_enabled and sys.stderr and sys.stderr.isatty()):
         yield
         return
@@ -140,7 +150,7 @@ def show_activity(*, is_enabled: bool) -> Iterator[None]:
     _status_line.attach(sys.stderr)
     threading.Thread(target=refresh_until_finished, daemon=True).start()
     try:
-        with filter_output(_status_line.make_room):
+        with redirect_stdout(_SharedStream(sys.stdout)), redirect_stderr(_SharedStream(sys.stderr)):
             yield
     finally:
         finished.set()

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize_cli.terminal.output import print_to_stderr
 from etcd_resize_cli.terminal.signals import die_from_signal, record_signal
 
 EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
@@ -52,7 +53,7 @@ def print_notes_and_terminate(signal_number: int, _frame: object) -> None:
     signal.signal(signal_number, signal.SIG_DFL)
     try:
         for note in _active_notes:
-            print(note, file=sys.stderr)
+            print_to_stderr(note)
     finally:
         die_from_signal(signal_number)
 

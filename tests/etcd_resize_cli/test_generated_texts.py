@@ -7,7 +7,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import unicodedata
 from argparse import Namespace
 from collections.abc import Callable, Sequence
@@ -35,6 +34,7 @@ from etcd_resize_cli.samconfig import files, values
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.parsers import load_subcommand
 from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 from tests.support.account.clusters import add_maintenance_function
 from tests.support.account.fake_account import FakeAccount
 from tests.support.fakes.builders.described_stack import STACK
@@ -89,7 +89,7 @@ def assert_has_no_controls(output: str) -> None:
 @example(user="007", password="0" * 48, folder=Path("/a #b: c"))
 def test_patroni_and_kubeadm_read_the_printed_settings(user: str, password: str, folder: Path) -> None:
     def print_and_load(*lines: str) -> object:
-        printed = run_as_subcommand(lambda: sys.stdout.write("\n".join(lines)), "client", "renew", "a")
+        printed = run_as_subcommand(lambda: print_text("\n".join(lines)), "client", "renew", "a")
         return yaml.safe_load(printed)  # Patroni uses this loader.
 
     paths = [str(folder / name) for name in bundles.BUNDLE_FILE_NAMES.values()]
@@ -184,7 +184,7 @@ def test_key_is_shown_escaped_and_otherwise_unchanged(key: str) -> None:
         etcd_users.print_users(account.connect(), STACK)
 
     for output, count in (
-        (run_as_subcommand(lambda: sys.stdout.write("\n".join(table)), "status", "--by-prefix"), 1),
+        (run_as_subcommand(lambda: print_text("\n".join(table)), "status", "--by-prefix"), 1),
         (run_as_subcommand(list_users, "user", "list"), 3),
         (show_message(*confirmation.describe_leases(summary, "keep")), 1),
         (show_message(*client_advice.describe_client_steps(summary)), 2),
@@ -198,7 +198,7 @@ def test_key_is_shown_escaped_and_otherwise_unchanged(key: str) -> None:
 @given(text=TEXTS)
 def test_json_is_read_back(text: str) -> None:
     document = {text: [text, ADVICE]}
-    assert json.loads(run_as_subcommand(lambda: sys.stdout.write(json.dumps(document)))) == document
+    assert json.loads(run_as_subcommand(lambda: print_text(json.dumps(document)))) == document
 
 
 @MANY_EXAMPLES
@@ -217,11 +217,11 @@ def test_error_shows_the_argument_of_the_user_and_completes_the_advice(text: str
 def test_each_way_to_the_terminal_escapes_the_text(text: str) -> None:
     def write_everywhere() -> None:
         console, line = create_console(), f"<{text}>"
-        sys.stdout.write(f"{line}\n")
+        print_text(line)
         console.print(line)
         with console.status("waiting") as spinner:
             spinner.update(line)
-            sys.stderr.write(f"{line}\n")
+            print_to_stderr(line)
             console.print(line)
         raise CommandError(line)
 

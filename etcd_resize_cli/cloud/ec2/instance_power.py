@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -18,6 +17,7 @@ from etcd_resize_cli.cloud.session import outages
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 EC2_CHANGE_TIMEOUT_SECONDS = 60.0
 """How long EC2 may take to apply a change to an instance's state or protection."""
@@ -109,7 +109,7 @@ def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
             if not power_failures.classify_error(error):
                 raise
             # This error would pass for a failed stop, after which nothing starts the instance again.
-            print(f"Warning: {instance} may have lost its stop protection: {error}", file=sys.stderr)
+            print_to_stderr(f"Warning: {instance} may have lost its stop protection: {error}")
 
 
 def set_stop_protection(ec2: Any, instance: str, *, is_enabled: bool) -> None:
@@ -161,7 +161,7 @@ def restore_protections(ec2: Any, protections: Iterable[tuple[str, str]]) -> Non
         try:
             ec2.modify_instance_attribute(InstanceId=instance, **{name: {"Value": True}})
         except (BotoCoreError, ClientError) as error:
-            print(f"Warning: {instance} may have lost its protection {name}: {error}", file=sys.stderr)
+            print_to_stderr(f"Warning: {instance} may have lost its protection {name}: {error}")
 
 
 def is_protection_enabled(ec2: Any, instance: str, name: str) -> bool:

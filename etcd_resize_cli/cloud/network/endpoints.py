@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import sys
-
 from etcd_resize.model.urls import is_ip_address, parse_host
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 CHANGING_ADDRESSES_WARNING = (
     "A member's IP address changes with each replacement, including an automatic one. A client that knows only the"
@@ -17,7 +16,7 @@ def get_endpoints_and_warn_about_addresses(stack: Stack) -> str:
     """Return the stack's client URLs, separated by commas. Warn on stderr if any of them has an IP address."""
     endpoints = stack.get_output("ClientEndpoints")
     if warning := describe_address_endpoints(endpoints, stack.outputs.get("Domain", "")):
-        print(f"Warning: {warning}", file=sys.stderr)
+        print_to_stderr(f"Warning: {warning}")
     return endpoints
 
 

@@ -9,7 +9,6 @@ A step that only informs runs under ``skip_on_error``, which also reports an out
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -23,6 +22,7 @@ from etcd_resize.model.aws.denials import sanitize_aws_message
 from etcd_resize_cli.cloud.session.permissions import describe_purpose, get_iam_action
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual.topics import format_reading_hints
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 IAM_MESSAGE_PATTERN = re.compile(r'not authorized to perform: ([\w-]+:\w+)(?: on resource: "?([^\s"]+))?')
 """The denied action and resource in AWS's message. The action can differ from the call's, as ``iam:PassRole`` does."""
@@ -178,7 +178,7 @@ def warn_about_skipped_steps() -> None:
     for purpose, error in sorted(_command_log.failures.copy().items()):
         if error is not None:
             _command_log.failures[purpose] = None
-            print(f"Skipped: cannot {purpose}, so the result is unknown: {error}", file=sys.stderr)
+            print_to_stderr(f"Skipped: cannot {purpose}, so the result is unknown: {error}")
 
     actions_by_purpose: dict[str, list[str]] = {}
     for denial, is_reported in sorted(_command_log.is_reported.copy().items()):
@@ -188,9 +188,9 @@ def warn_about_skipped_steps() -> None:
 
     for purpose, actions in actions_by_purpose.items():
         permissions = f"permission{'s' if actions[1:] else ''} {', '.join(actions)}"
-        print(f"Skipped: cannot {purpose} without the {permissions}.", file=sys.stderr)
+        print_to_stderr(f"Skipped: cannot {purpose} without the {permissions}.")
     if actions_by_purpose:
-        print(*format_reading_hints(PAGE), file=sys.stderr)
+        print_to_stderr(*format_reading_hints(PAGE))
 
 
 def _get_response(error: BaseException) -> Mapping[str, Any]:

@@ -6,7 +6,6 @@ one service delays neither a diagnosis nor a repair.
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -21,6 +20,7 @@ from etcd_resize.aws.retries import READ_PREFIXES, has_met_outage
 from etcd_resize.errors import Unavailable
 from etcd_resize_cli.cloud.session.denials import CALL_ERRORS
 from etcd_resize_cli.errors import FunctionOutageError
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 OUTAGE_TIMEOUT_SECONDS = 120.0
 RETRY_PAUSE_SECONDS = 2.0
@@ -46,9 +46,8 @@ class _Outage:
             return False
         if not self._is_announced:
             self._is_announced = True
-            print(
-                f"Retrying for up to {self._timeout_seconds:.0f} s, because a call to AWS has failed: {error}",
-                file=sys.stderr,
+            print_to_stderr(
+                f"Retrying for up to {self._timeout_seconds:.0f} s, because a call to AWS has failed: {error}"
             )
         return True
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize_cli.cloud.cloudformation.added_resources import list_added_resources
@@ -13,6 +11,7 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.template_replacement import find_replacement_obstacle
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
 
 def require_replaceable_template(account: Account, stack: Stack) -> None:
@@ -40,7 +39,7 @@ def warn_about_unreplaceable_template(account: Account, stack: Stack) -> None:
     """Warn in a dry run that the deployment will be refused. The preview also serves those who deploy with sam."""
     with denials.skip_on_error("check for resources of your own"):
         if obstacle := find_replacement_obstacle(account, stack):
-            print(f"Warning: without --dry-run, this is refused, because {obstacle}", file=sys.stderr)
+            print_to_stderr(f"Warning: without --dry-run, this is refused, because {obstacle}")
 
 
 def describe_added_resources(account: Account, stack: Stack) -> str:
@@ -70,4 +69,4 @@ def warn_about_deleted_resources(account: Account, stack: Stack) -> None:
         )
 
     for warning in warnings:
-        print(f"Warning: {warning}.")
+        print_text(f"Warning: {warning}.")

@@ -52,6 +52,7 @@ from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.deployment.messages.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terminal.output import print_text
 
 TEMPLATE_PREFIX_PARAMETER = "Prefix"
 NO_UPDATES_MESSAGE = "No updates are to be performed"
@@ -192,7 +193,7 @@ def create_or_update_role(
 
 def delete_role(
     account: Account,
-    echo: Callable[[str], None] = print,
+    echo: Callable[[str], None] = print_text,
     *,
     prefix: str = "",
     ignore_unreadable_regions: bool = False,

@@ -6,7 +6,6 @@ cause a full restore, whichever release the stack runs.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -42,6 +41,7 @@ from etcd_resize_cli.repair.messages import prefix_restore_texts as texts
 from etcd_resize_cli.repair.messages.point_in_time_texts import PrefixSelection
 from etcd_resize_cli.repair.restore.session import RestoreSession
 from etcd_resize_cli.repair.restore.temporary_copies import describe_remaining_copy
+from etcd_resize_cli.terminal.output import print_to_stderr
 
 RESUME_ADVICE = "Keys that are already restored stay. To restore the others, run the same command again."
 
@@ -126,11 +126,11 @@ def _print_preview(comparison: PrefixComparison, selection: PrefixSelection, con
         console.print(point_in_time_texts.describe_range(plan.revisions, overwrite=selection.overwrite))
     if selection.before:
         # Standard output has the names of keys, so a command there would not get the user's --stack.
-        print(point_in_time_texts.describe_repetition(comparison.snapshot, selection), file=sys.stderr)
+        print_to_stderr(point_in_time_texts.describe_repetition(comparison.snapshot, selection))
 
     console.print("\n".join(texts.describe_plan(plan, overwrite=selection.overwrite)))
     if selection.before:
-        print(point_in_time_texts.describe_history_alternative(selection.prefix), file=sys.stderr)
+        print_to_stderr(point_in_time_texts.describe_history_alternative(selection.prefix))
 
 
 @contextmanager

@@ -27,6 +27,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.state.state_bucket import FUNCTION_CERTIFICATE_OBJECT_NAME, StateBucket
 from etcd_resize_cli.templates import TemplateEvaluator
+from etcd_resize_cli.terminal.output import print_text
 
 
 def create_etcd_proxy_client(account: Account, stack: Stack) -> ProxyClient:
@@ -137,7 +138,7 @@ class ClusterConnection:
         """Take a snapshot through the proxy function, and print its location."""
         gateway = self.connect_to_cluster()
         name_prefix = snapshot_names.format_name_prefix(time.time(), last=True)
-        print(
+        print_text(
             gateway.copy(
                 self._stack.cluster_name,
                 name_prefix,

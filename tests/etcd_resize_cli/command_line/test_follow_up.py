@@ -18,6 +18,7 @@ from etcd_resize_cli.subcommands.catalog import (
 from etcd_resize_cli.subcommands.inputs import list_argument_texts, read_global_options
 from etcd_resize_cli.subcommands.parsers import load_subcommand
 from etcd_resize_cli.terminal.console import create_console
+from etcd_resize_cli.terminal.output import print_text
 
 GLOBAL_OPTIONS = GlobalOptions(stack="prod", region="eu-west-1", profile="on call\\1")
 AWS_OPTIONS = "--region eu-west-1 --profile 'on call\\1'"
@@ -104,7 +105,7 @@ def test_messages_are_completed_and_data_stays_as_it_is(
     command_line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, is_data: bool
 ) -> None:
     def advise(*_: object) -> int:
-        print("run etcd-resize repair")  # noqa: T201 - it stands for a subcommand
+        print_text("run etcd-resize repair")
         create_console().print("run etcd-resize repair")
         create_console(stderr=True).print("run etcd-resize repair")
         return 0

@@ -15,6 +15,7 @@ from etcd_resize_cli.subcommands.catalog import (
 )
 from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.terminal.formatting import format_table
+from etcd_resize_cli.terminal.output import print_text
 from etcd_resize_cli.terminal.screen import wrap_text
 from tests.support.account.clusters import REPORT, create_account
 from tests.support.processes.terminal import COLUMNS, run_on_terminal
@@ -37,7 +38,7 @@ ROWS = [
 
 
 def print_lines(lines: list[str]) -> None:
-    print(*lines, sep="\n")  # noqa: T201 - the command prints in this way
+    print_text(*lines, sep="\n")
 
 
 @pytest.mark.parametrize("width", range(30, 100, 7))

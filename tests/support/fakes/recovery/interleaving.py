@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from etcd_resize.model.restart_lock import RESTART_LOCK_OBJECT_NAME, RestartLock
+from etcd_resize_cli.terminal import output
 from tests.support.fakes.recovery.outage_scenario import Scenario
 
 MAX_LOCK_READS = 3
@@ -56,11 +57,11 @@ class Interleaving:
     @contextmanager
     def _keep_terminal(self) -> Iterator[None]:
         """Give this thread its terminal back after the block, because all threads share the standard streams."""
-        saved = self._world.terminal, sys.stdin, sys.stdout, sys.stderr
+        saved = self._world.terminal, sys.stdin, sys.stdout, sys.stderr, output._settings
         try:
             yield
         finally:
-            self._world.terminal, sys.stdin, sys.stdout, sys.stderr = saved
+            self._world.terminal, sys.stdin, sys.stdout, sys.stderr, output._settings = saved
 
     def _run_second(self) -> None:
         try:
