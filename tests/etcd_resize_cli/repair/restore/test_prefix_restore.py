@@ -183,7 +183,7 @@ def test_refusal_says_where_the_copy_of_the_snapshot_is(
     terminal = account.run(f"etcd-resize {' '.join(RESTORE)} --prefix /a/ --yes")
     (copy,) = account.list_requests("copy_object")
     assert terminal.error == "the database is full"
-    assert f"remains at s3://{copy['Bucket']}/{copy['Key']} until it expires" in terminal.stdout
+    assert f"remains at s3://{copy['Bucket']}/{copy['Key']} until S3 deletes it" in terminal.stdout
 
 
 def test_no_key_is_written_if_the_comparison_has_ignored_the_time(

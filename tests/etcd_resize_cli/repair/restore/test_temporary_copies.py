@@ -83,7 +83,7 @@ def test_dry_run_reports_a_copy_that_it_cannot_delete(operation: str, response: 
     account.responses[operation] = response
     terminal = account.run(f"etcd-resize restore {uri} --dry-run")
     (copy,) = list_copies(world)
-    assert (terminal.exit_status, f"remains at {copy} until it expires" in terminal.output) == (0, True)
+    assert (terminal.exit_status, f"remains at {copy} until S3 deletes it" in terminal.output) == (0, True)
 
 
 def test_dry_run_deletes_the_copy_that_the_function_has_edited() -> None:
@@ -101,4 +101,4 @@ def test_refused_restore_reports_each_copy() -> None:
     world, account, uri = create_cluster(members=FOREIGN_MEMBERS)
     world.bucket.surveys[uri] = LeaseSummary(revoked=1)
     output = account.run(f"etcd-resize restore {uri} --yes").output
-    assert [f"remains at {copy} until it expires" in output for copy in list_copies(world)] == [True, True]
+    assert [f"remains at {copy} until S3 deletes it" in output for copy in list_copies(world)] == [True, True]
