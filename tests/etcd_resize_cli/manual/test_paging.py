@@ -16,6 +16,8 @@ import pytest
 from playground.host.tools import ROOT
 from tests.support.processes.terminal import COLUMNS, ROWS
 
+pytestmark = pytest.mark.ci  # A minimal Debian has no less.
+
 LONG_TOPIC = "commands"
 TITLE = "\x1b[1mCommands"
 PROMPT = "waiting for a key"
