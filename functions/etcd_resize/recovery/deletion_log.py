@@ -5,7 +5,8 @@ from __future__ import annotations
 import marshal
 import zlib
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, groupby
+from operator import itemgetter
 
 _CHUNK_KEYS = 4000
 """The number of deletions that are compressed together."""
@@ -58,8 +59,6 @@ class DeletionLog:
 
     def iter_first_keys(self) -> Iterator[tuple[int, bytes]]:
         """Yield each revision with the first key that it has deleted."""
-        previous_revision = 0
-        for revision, key, _ in self:
-            if revision != previous_revision:
-                yield revision, key
-            previous_revision = revision
+        for revision, deletions in groupby(self, itemgetter(0)):
+            _, key, _ = next(deletions)
+            yield revision, key

@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import groupby
+from operator import itemgetter
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import snapshot_file
@@ -26,7 +28,7 @@ from etcd_resize.model.recovery.key_history import (
 from etcd_resize.planning.access.users import RESERVED_PREFIX
 from etcd_resize.planning.recovery import key_history, patroni
 from etcd_resize.planning.recovery.deletion_entries import DeleteRequest, group_deletions
-from etcd_resize.planning.recovery.deletion_loops import find_loops
+from etcd_resize.planning.recovery.deletion_loops import DeletionLoops
 from etcd_resize.planning.recovery.key_history import MAX_OVERWRITES, HistoryClock, Tally
 from etcd_resize.planning.recovery.prefix_restore import (
     find_patroni_prefixes,
@@ -61,7 +63,7 @@ def read_history(
     scanner.scan()
     clock = scanner.clock
 
-    loops = find_loops(scanner.deletions.iter_first_keys(), clock)
+    loops = DeletionLoops(scanner.deletions.iter_first_keys(), clock)
     grouped = group_deletions(scanner.iter_requests(), loops, clock, prefix, with_ranges=with_ranges)
     deletions = tuple(
         replace(deletion, earlier_time=clock.choose_earlier_time(deletion, compacted_revision))
@@ -258,23 +260,20 @@ class _HistoryScanner:
         A range leaves a key alone that was written again, so such a deletion is counted as skipped instead.
         """
         repeated = self.deletions.repeated_deletions
-        keys = list[bytes]()
-        current_revision = last_written_at = 0
 
-        for revision, key, written_at in self.deletions:
-            is_rewritten = key in self._last_writes or (key in repeated and repeated[key] > revision)
-            if is_rewritten and self._with_ranges:
-                self._skipped_deletions.add("rewritten", revision, key)
-            elif revision != current_revision:
-                if keys:
-                    yield DeleteRequest(current_revision, keys, last_written_at)
-                current_revision, keys, last_written_at = revision, [key], written_at
-            else:
-                keys.append(key)
-                last_written_at = max(last_written_at, written_at)
+        for revision, deletions in groupby(self.deletions, itemgetter(0)):
+            keys = list[bytes]()
+            last_written_at = 0
+            for _, key, written_at in deletions:
+                is_rewritten = key in self._last_writes or (key in repeated and repeated[key] > revision)
+                if is_rewritten and self._with_ranges:
+                    self._skipped_deletions.add("rewritten", revision, key)
+                else:
+                    keys.append(key)
+                    last_written_at = max(last_written_at, written_at)
 
-        if keys:
-            yield DeleteRequest(current_revision, keys, last_written_at)
+            if keys:
+                yield DeleteRequest(revision, keys, last_written_at)
 
     def list_other_changes(self) -> KeyChanges:
         """Return the overwrites, and the changes that a restore would skip. Call this after ``iter_requests``."""

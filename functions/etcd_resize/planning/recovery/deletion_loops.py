@@ -33,8 +33,9 @@ _DIGIT_PATTERN = re.compile(rb"[0-9]")
 class DeletionLoops:
     """The loops of one history."""
 
-    def __init__(self, deletions: Iterable[tuple[int, bytes]]) -> None:
-        """Find the loops, given the window and the directory of each request in the order of their revisions."""
+    def __init__(self, first_keys: Iterable[tuple[int, bytes]], clock: HistoryClock) -> None:
+        """Find the loops, given the revision and the first key of each request, oldest first."""
+        deletions = ((clock.find_window(revision), extract_directory(key)) for revision, key in first_keys)
         samples = {
             window: _sample_visits(map(itemgetter(1), requests))
             for window, requests in groupby(deletions, itemgetter(0))
@@ -78,13 +79,6 @@ class DeletionLoops:
         if prefix is None or self._unnumbered_counts[prefix] > MAX_UNNUMBERED_DIRECTORIES:
             return prefix
         return prefix if _DIGIT_PATTERN.search(directory, len(prefix)) else None
-
-
-def find_loops(first_keys: Iterable[tuple[int, bytes]], clock: HistoryClock) -> DeletionLoops:
-    """Find the loops, given the revision and the first key of each request, oldest first."""
-    return DeletionLoops(
-        (clock.find_window(revision), extract_directory(key)) for revision, key in first_keys
-    )
 
 
 def _sample_visits(directories: Iterable[bytes]) -> Counter[bytes]:

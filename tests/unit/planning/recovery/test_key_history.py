@@ -12,7 +12,7 @@ from etcd_resize.model.probes.key_values import decode_key
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.key_history import KeyChanges, SnapshotHistory
 from etcd_resize.planning.recovery.deletion_entries import DeleteRequest, group_deletions
-from etcd_resize.planning.recovery.deletion_loops import DeletionLoops, find_loops
+from etcd_resize.planning.recovery.deletion_loops import DeletionLoops
 from etcd_resize.planning.recovery.history_search import Period, SnapshotChain, list_periods, trace_lineage
 from etcd_resize.planning.recovery.key_history import HistoryClock
 
@@ -41,7 +41,7 @@ class History:
 
     def group(self, prefix: bytes = b"") -> KeyChanges:
         """Return the entries, and assert that the commands of each select as many keys as it counts."""
-        loops = find_loops(((request.revision, request.keys[0]) for request in self.requests), self._clock)
+        loops = DeletionLoops(((request.revision, request.keys[0]) for request in self.requests), self._clock)
         changes = group_deletions(self.requests, loops, self._clock, prefix, with_ranges=True)
 
         all_selected = list[bytes]()
@@ -169,7 +169,8 @@ def test_key_that_the_first_request_of_an_entry_has_written_begins_another(
 ) -> None:
     requests = [DeleteRequest(10, [b"/a/1"], 2), DeleteRequest(11, [b"/a/2"], written_at)]
 
-    changes = group_deletions(requests, DeletionLoops([]), HistoryClock(), b"", with_ranges=False)
+    clock = HistoryClock()
+    changes = group_deletions(requests, DeletionLoops([], clock), clock, b"", with_ranges=False)
 
     assert len(changes.deletions) == entry_count
 
