@@ -31,7 +31,7 @@ def compare_and_confirm(stack: ManagedStack, observed: ComparisonInput) -> Compa
     )
     if is_member_ahead or any(problem.kind == "rolled-back" for problem in comparison.warnings):
         with suppress(Refused, Retryable):  # The member's data is safer if the result stands.
-            later = stack.connect(observed.state).examine(observed.state.cluster_id, "", "").view
+            later = stack.connect(observed.state).examine(observed.state.cluster_id).view
             if later.cluster_id == observed.state.cluster_id:
                 return compare_members(replace(observed, later_revision=later.revision))
     return comparison

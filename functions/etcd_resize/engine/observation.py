@@ -141,9 +141,8 @@ class ResizeObserver:
 
     def observe(self) -> ObservedState:
         """Observe the cluster, and poll the instances whose members have not joined or are not healthy yet."""
-        causes = self._diagnosis.find_causes(
-            self._last_view
-        )  # This can take seconds, so it precedes the view.
+        # This can take seconds, so it precedes the view.
+        causes = self._diagnosis.find_causes(self._last_view)
 
         now = self._services.clock.monotonic()
         is_poll_due = now - self._statuses_polled_at >= STATUS_POLL_INTERVAL_SECONDS

@@ -41,7 +41,7 @@ class MaintenanceContext:
         except Refused as error:
             if error.problem.kind != "split":
                 raise
-        view = self.gateway.examine(self.stack.state.cluster_id, "", "").view
+        view = self.gateway.examine(self.stack.state.cluster_id).view
         if urls := [url for voter in view.voters if voter.health.serving for url in voter.client_urls[:1]]:
             self.gateway = self.stack.connect_to_endpoints(urls)
         return view

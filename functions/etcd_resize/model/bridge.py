@@ -30,8 +30,3 @@ BRIDGE_ADVICE = (
     f" deletes it ({BRIDGE_GUIDE}). To install that command, run this in your clone: {INSTALL_BRIDGE_COMMAND}"
 )
 """The remedy for a stack that is older than the bridge. It is one line, and ends with the shell command."""
-
-
-def describe_old_release(release: str) -> str:
-    """Describe a stack's release that is older than the bridge. ``release`` is empty if it was not recorded."""
-    return f"release {release}" if release else f"a release before {BRIDGE_NAME}"

@@ -98,7 +98,7 @@ def _find_members_to_stop(
 ) -> tuple[dict[Divergence, DesiredMember], Disruption]:
     """Return the named members that are diverged and not saved, and what their stop means for the recorded cluster."""
     try:
-        view = stack.connect(state).examine(state.cluster_id, "", "").view
+        view = stack.connect(state).examine(state.cluster_id).view
     except Unreached:
         raise
     except Retryable:  # No member responds.

@@ -274,7 +274,7 @@ def test_proxy_function_does_not_write_a_time_that_is_too_old(
     stack = world.stack()
     state = stack.reload()
     world.clock.now = 2000 + delay
-    stack.connect(state).examine(state.cluster_id, HEALTH_KEY, "2000")
+    stack.connect(state).examine_with_statuses(state.cluster_id, HEALTH_KEY, "2000", ())
     assert world.etcd.written == expected
 
 

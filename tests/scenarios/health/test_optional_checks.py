@@ -119,7 +119,7 @@ def test_a_failed_probe_does_not_tell_an_upgrade_that_the_v2_api_is_unused(
     monkeypatch.setattr("etcd_resize.planning.v2_api.is_supported_by", lambda _: True)
     monkeypatch.setattr(FakeGateway, "is_serving_v2_api", raise_error(AttributeError("memfd_create")))
     stack = world.stack()
-    examination = stack.connect(stack.state).examine(stack.state.cluster_id, "", "")
+    examination = stack.connect(stack.state).examine(stack.state.cluster_id)
     with pytest.raises(Retryable, match="it is unknown whether the members serve the v2 API"):
         _ = examination.v2_member_names
 

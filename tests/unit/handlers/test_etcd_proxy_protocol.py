@@ -135,7 +135,7 @@ CALLS: dict[str, Callable[[Environment], object]] = {
     "view": lambda env: env.gateway.view(),
     "view with a wrong password": view_with_wrong_password,
     "look": lambda env: env.gateway.view_with_statuses([IDENTITY]),
-    "examine": lambda env: env.gateway.examine(env.cluster.cluster_id, "", ""),
+    "examine": lambda env: env.gateway.examine(env.cluster.cluster_id),
     "examine with statuses": lambda env: env.gateway.examine_with_statuses(1, "key", "value", [IDENTITY]),
     "activity": lambda env: env.gateway.fetch_activity(env.urls[:1]),
     "metrics": lambda env: env.gateway.fetch_metrics(),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -36,9 +35,9 @@ def read_states() -> list[State]:
     raise Missing("state.json")
 
 
-def retry_while_refused(call: Callable[[], Any], clock: Any = time) -> Any:
+def retry_while_refused(call: Callable[[], Any]) -> Any:
     """Retry an AWS call until it succeeds, and return its result.
 
     Only Refused is retried. It is raised if the call still fails after ``RETRY_TIMEOUT_SECONDS``.
     """
-    return call_with_retries(call, (Refused,), RETRY_TIMEOUT_SECONDS, PAUSE_SECONDS, clock)
+    return call_with_retries(call, (Refused,), RETRY_TIMEOUT_SECONDS, PAUSE_SECONDS)

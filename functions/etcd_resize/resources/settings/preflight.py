@@ -109,7 +109,7 @@ def _check_upgrade_keeps_v2_api(
     )
 
     try:
-        serving_members = stack.connect(state).examine(view.cluster_id, "", "").v2_member_names
+        serving_members = stack.connect(state).examine(view.cluster_id).v2_member_names
     except Retryable as reason:
         if loses_v2_api:
             raise Refused.from_problem(reason.problem) from reason
