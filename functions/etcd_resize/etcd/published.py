@@ -73,20 +73,18 @@ def fetch_checksums(
         raise Unpublished(f"{url} {problem}", "choose another version, or try again later") from problem
 
 
-def fetch_newer_releases(
-    version: str, known: ArchiveChecksums = releases.ARCHIVE_CHECKSUMS
-) -> ArchiveChecksums:
+def fetch_newer_releases(version: str) -> ArchiveChecksums:
     """Find newer etcd patch releases on GitHub, and return their checksums by version and architecture.
 
     ``version`` is the cluster's version. The search covers the releases of the same minor version that are newer
-    than the ``known`` releases. This can include ``version`` itself.
+    than those in ``releases.ARCHIVE_CHECKSUMS``. This can include ``version`` itself.
 
     The result is empty for a cluster that is older than all known releases, because such a cluster uses the etcd of
     its operating system.
 
     Raise Refused if GitHub cannot be reached.
     """
-    return dict(_iter_newer_releases(version, known, math.inf))
+    return dict(_iter_newer_releases(version, releases.ARCHIVE_CHECKSUMS, math.inf))
 
 
 def _iter_newer_releases(

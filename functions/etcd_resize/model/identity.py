@@ -38,13 +38,13 @@ class Identity:
         return (f"{self.name}.{domain}", domain) if domain else ()
 
     @classmethod
-    def parse(cls, physical_id: str, *, tls: bool = False) -> Identity | None:
+    def parse(cls, physical_id: str) -> Identity | None:
         """Parse a physical resource ID. Return None if the ID does not have the expected format."""
         cluster, slash, rest = physical_id.partition("/")
         name, at, address = rest.partition("@")
         if not (cluster and slash and name and at and address) or "/" in rest or "@" in address:
             return None
-        return cls(cluster, name, address, tls)
+        return cls(cluster, name, address)
 
 
 @dataclass(frozen=True)
