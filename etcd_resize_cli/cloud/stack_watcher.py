@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 from datetime import UTC, datetime
 from functools import partial
 from itertools import takewhile
@@ -21,6 +20,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack, describe_stack
 from etcd_resize_cli.cloud.functions.function_logs import StepReader, format_progress_line
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import run_in_daemon_thread
 from etcd_resize_cli.cloud.session.outages import OUTAGE_TIMEOUT_SECONDS, read_through_outage
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal.console import create_console
@@ -120,16 +120,8 @@ class StackWatcher:
 
         Meanwhile, print the new stack events and the steps that the stack's provider Lambda function logs.
         """
-        future = Future[Result]()
-
-        def run() -> None:
-            try:
-                future.set_result(call())
-            except Exception as problem:  # noqa: BLE001 - future.result() raises it again
-                future.set_exception(problem)
-
         # Use a daemon thread, so that Ctrl-C does not wait for the Lambda function, which keeps running.
-        threading.Thread(target=run, daemon=True).start()
+        future = run_in_daemon_thread(call)
         with self._console.status(f"{self._stack.name}: {FUNCTION_WAIT_TEXT}") as spinner:
             while wait([future], POLL_INTERVAL_SECONDS).not_done:
                 self._print_new_progress()

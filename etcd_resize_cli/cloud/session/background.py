@@ -32,15 +32,13 @@ def start_read(read: Callable[_P, _T], *arguments: _P.args, **keywords: _P.kwarg
     ``read`` must neither change nor print anything. If nobody asks for the result, its errors and denials are not
     reported, and the command waits for it only briefly, at its exit.
     """
-    future = Future[_T]()
     log = denials.Log()
+    context = copy_context()
+    context.run(denials.record_into, log)
 
-    def run() -> None:
-        denials.record_into(log)
-        try:
-            future.set_result(read(*arguments, **keywords))
-        except Exception as error:  # noqa: BLE001 - The future raises it again.
-            future.set_exception(error)
+    future = run_in_daemon_thread(lambda: context.run(read, *arguments, **keywords))
+    _running_reads.add(future)
+    future.add_done_callback(_running_reads.discard)
 
     def get_result() -> _T:
         try:
@@ -48,10 +46,21 @@ def start_read(read: Callable[_P, _T], *arguments: _P.args, **keywords: _P.kwarg
         finally:
             denials.merge(log)
 
-    _running_reads.add(future)
-    future.add_done_callback(_running_reads.discard)
-    Thread(target=copy_context().run, args=(run,), daemon=True).start()
     return get_result
+
+
+def run_in_daemon_thread(call: Callable[[], _T]) -> Future[_T]:
+    """Run ``call`` in a new thread. Python does not wait for it at the exit, as it does for those of a pool."""
+    future = Future[_T]()
+
+    def run() -> None:
+        try:
+            future.set_result(call())
+        except Exception as error:  # noqa: BLE001 - The future raises it again.
+            future.set_exception(error)
+
+    Thread(target=run, daemon=True).start()
+    return future
 
 
 class ReadPool(ThreadPoolExecutor):

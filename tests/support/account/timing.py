@@ -18,7 +18,6 @@ import botocore.waiter
 import pytest
 
 import etcd_resize_cli
-from etcd_resize_cli.cloud import stack_watcher
 from etcd_resize_cli.cloud.functions import job_logs
 from etcd_resize_cli.cloud.session import background
 from tests.support.fakes.clock import FakeClock
@@ -61,7 +60,6 @@ def replace_clock(patch: pytest.MonkeyPatch, clock: CommandClock) -> None:
 def run_threads_inline(patch: pytest.MonkeyPatch) -> None:
     """Run the command's background tasks in the calling thread, because only one thread can advance a fake clock."""
     patch.setattr(ThreadPoolExecutor, "submit", _run_task)
-    patch.setattr(stack_watcher, "threading", SimpleNamespace(Thread=_InlineThread))
     patch.setattr(job_logs, "Thread", _InlineThread)
     patch.setattr(background, "Thread", _InlineThread)
 
