@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import find_created_stack
 from etcd_resize_cli.cloud.iam.roles import BOUNDARY_PARAMETER
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.session.account import Account
@@ -46,7 +46,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
 def _explain_omitted_boundary(account: Account, name: str) -> str:
     """Return why the output has no permissions boundary, without which a service role cannot create a stack."""
-    if (stack := find_stack(account, name)) and stack.was_created:
+    if find_created_stack(account, name):
         return (
             f"Note: {BOUNDARY_PARAMETER} is left out, because the stack {name} exists, and keeps its own parameters."
             " For a new stack, add --stack with its name."

@@ -13,7 +13,7 @@ from etcd_resize.planning.network.vpc import (
     find_route_table,
     find_vpc_change_problem,
 )
-from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import find_created_stack
 from etcd_resize_cli.cloud.network.endpoints import CHANGING_ADDRESSES_WARNING
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
@@ -98,8 +98,8 @@ def get_or_choose_network_parameters(
 
     Raise CommandError if ``vpc`` differs from the VPC of the existing stack.
     """
-    stack = find_stack(account, name)
-    if not stack or not stack.was_created or not stack.parameters.has_vpc:
+    stack = find_created_stack(account, name)
+    if not stack or not stack.parameters.has_vpc:
         return choose_network_parameters(account, vpc, instance_type)
     if vpc not in {"", stack.parameters.vpc_id}:
         raise CommandError(
@@ -130,7 +130,7 @@ def choose_zones_for_new_vpc(account: Account, name: str, instance_type: str) ->
     The result is a parameter for network.yaml. Return an empty string if the stack ``name`` exists, because
     different zones would replace its subnets.
     """
-    if (stack := find_stack(account, name)) and stack.was_created:
+    if find_created_stack(account, name):
         return ""
     offered = _list_zones_offering_type(account, instance_type or DEFAULT_INSTANCE_TYPE)
     described = account.client("ec2").describe_availability_zones()["AvailabilityZones"]

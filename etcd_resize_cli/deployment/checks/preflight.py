@@ -22,7 +22,7 @@ from etcd_resize.planning.network.hosted_zone_move import list_foreign_names
 from etcd_resize.planning.network.zones import describe_critical_zone
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
-from etcd_resize_cli.cloud.cloudformation.stacks import find_stack, get_stack
+from etcd_resize_cli.cloud.cloudformation.stacks import find_created_stack, find_stack, get_stack
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, fetch_report_or_empty
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.s3 import snapshots
@@ -100,7 +100,7 @@ def collect_preflight_warnings(account: Account, name: str, requested: Mapping[s
     parameters to sam.
     """
     with suppress(BotoCoreError, ClientError):
-        if (stack := find_stack(account, name)) and stack.was_created:
+        if find_created_stack(account, name):
             return []
 
     network_checks = (_check_instance_type_in_zones, _check_dns_conflicts) if "VpcId" in requested else ()

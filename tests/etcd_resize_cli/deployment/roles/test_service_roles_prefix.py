@@ -241,7 +241,7 @@ def test_plain_role_updates_an_existing_whole_account_role_without_a_warning(
 
 
 def test_upgrade_steps_update_the_stacks_own_role(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(role, "find_stack", lambda *_: make_stack(ORDERS, ORDERS_ROLE))
+    monkeypatch.setattr(role, "find_created_stack", lambda *_: make_stack(ORDERS, ORDERS_ROLE))
     (step,) = read_commands_inline("docs/guides/upgrading.md", "etcd-resize role")
     assert "Run `etcd-resize role`" not in (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     deploy = run_role(monkeypatch, make_account(), *step.replace("NAME", "orders-prod").split()[1:])
