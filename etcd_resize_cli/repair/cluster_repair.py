@@ -14,7 +14,6 @@ from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
 from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.gate import DisruptionGate
-from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize.model.maintenance.jobs import Job
 from etcd_resize.model.maintenance.maintenance_operations import CheckHealth, DefragmentAll
@@ -259,13 +258,7 @@ def terminate_instances_and_delete_their_stacks(account: Account, stack: Stack, 
     }
     ec2.terminate_instances(InstanceIds=instances)
 
-    def are_all_terminated() -> bool:
-        return all(
-            instance["State"]["Name"] == TERMINATED
-            for instance in find_instances(ec2, {"instance-id": instances})
-        )
-
-    if not poll_until(are_all_terminated, TERMINATION_TIMEOUT_SECONDS):
+    if not poll_until(lambda: instance_power.are_terminated(ec2, instances), TERMINATION_TIMEOUT_SECONDS):
         raise CommandError(
             f"EC2 has not terminated {', '.join(instances)} yet: etcd-resize delete deletes the rest"
         )

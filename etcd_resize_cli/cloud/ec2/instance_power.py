@@ -10,7 +10,8 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import get_error_code
+from etcd_resize.aws import find_instances, get_error_code
+from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize_cli.cloud.ec2 import power_failures
 from etcd_resize_cli.cloud.ec2.power_failures import STOP_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.session import outages
@@ -136,6 +137,12 @@ def _retry_on_error_codes(call: Callable[[], object], *codes: str) -> None:
             time.sleep(3)
         else:
             return
+
+
+def are_terminated(ec2: Any, instances: list[str]) -> bool:
+    """Return whether all these instances are terminated. EC2 lists a terminated instance for only about an hour."""
+    listed = find_instances(ec2, {"instance-id": instances})
+    return all(instance["State"]["Name"] == TERMINATED for instance in listed)
 
 
 def disable_instance_protection(ec2: Any, instances: Iterable[str]) -> None:

@@ -12,14 +12,14 @@ from itertools import dropwhile
 
 from rich.console import Console
 
-from etcd_resize.aws import find_instances, paginate
+from etcd_resize.aws import paginate
 from etcd_resize.aws.queries import iter_stack_events
-from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.aws.stack_status import StackStatus, WayOut
 from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.cloud.cloudformation import events
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.ec2 import instance_power
 from etcd_resize_cli.cloud.resource_inventory import FUNCTION_TYPE, Inventory, StackResource, list_resources
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
@@ -120,11 +120,7 @@ def _is_gone(account: Account, resource: StackResource) -> bool:
     ids = [resource.physical_id]
     with denials.skip_on_error("check whether a member's instance and network interface still exist"):
         if resource.type == INSTANCE_TYPE:
-            # EC2 lists a terminated instance for only about an hour.
-            return all(
-                instance["State"]["Name"] == TERMINATED
-                for instance in find_instances(ec2, {"instance-id": ids})
-            )
+            return instance_power.are_terminated(ec2, ids)
         if resource.type == INTERFACE_TYPE:
             filters = [{"Name": "network-interface-id", "Values": ids}]
             return not any(paginate(ec2, "describe_network_interfaces", "NetworkInterfaces", Filters=filters))
