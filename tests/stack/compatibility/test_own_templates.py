@@ -115,7 +115,8 @@ def test_borrowing_stacks_resize_and_are_deleted_after_the_update_of_their_lende
         world.delete()
         assert world.machines == []
 
-        (snapshot,) = s3.list_objects_v2(Bucket=bucket, Prefix=f"{world.stack}/snapshots/last-")["Contents"]
+        listing = s3.list_objects_v2(Bucket=bucket, Prefix=f"{world.stack}/snapshots/last-")
+        *_, snapshot = listing["Contents"]  # The names sort by time.
         restored = new_world(playground, f"restored-{world.stack}")
         restored.resize(1, RestoreFrom=f"s3://{bucket}/{snapshot['Key']}")
         assert read_test_keys(restored) == {b"kept"}

@@ -107,7 +107,7 @@ def test_template_of_the_page_grows_shrinks_survives_its_edits_and_is_created_ag
     assert world.machines == []
     bucket = world.playground.get_outputs("lender")["SnapshotsBucket"]
     listing = world.playground.client("s3").list_objects_v2(Bucket=bucket, Prefix="own/snapshots/last-")
-    (snapshot,) = listing["Contents"]
+    *_, snapshot = listing["Contents"]  # The names sort by time.
 
     restoring = template.replace("RestoreFrom: ''", f"RestoreFrom: s3://{bucket}/{snapshot['Key']}")
     stack.expect(restoring, "CREATE_COMPLETE")
