@@ -98,7 +98,7 @@ def test_borrowing_stacks_resize_and_are_deleted_after_the_update_of_their_lende
     )
     refused = playground.deploy(busy.stack, {"Colour": "blue"}, template=renamed)
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
-    assert "keep its logical ID" in refused.reason
+    assert "keep the logical ID Cluster" in refused.reason
     assert busy.list_termination_protected_members() == ["busy"]
 
     with busy.write_in_background_and_verify():
