@@ -39,9 +39,10 @@ COMMANDS = (
     *("connect", "etcdctl get hello", "client list", "user list", "snapshot --list", "history"),
     *("vpc", "samconfig", "role --policy on-call"),
     *("resize 5 --dry-run", "replace etcd-2 --dry-run", "deploy SnapshotRetentionDays=30 --dry-run"),
-    *("upgrade 3.7.4 --dry-run", "restore SNAPSHOT --dry-run", "restore SNAPSHOT --prefix hello --dry-run"),
+    *("upgrade VERSION --dry-run", "restore SNAPSHOT --dry-run", "restore SNAPSHOT --prefix hello --dry-run"),
     "repair --dry-run",
 )
+UPGRADE_VERSION = "3.7.4"
 AFTER_FAILURE = "7, after a rollback"
 COMMAND_TIMEOUT_SECONDS = 300.0
 MAX_SLOWDOWN = 1.10
@@ -111,7 +112,7 @@ class Version:
 
     def run(self, mode: str, case: Case) -> subprocess.CompletedProcess[str]:
         """Run a case in a mode of ``replay``, without the user's settings. Raise PlaygroundError if it fails."""
-        words = case.command.replace("SNAPSHOT", self._snapshot).split()
+        words = case.command.replace("SNAPSHOT", self._snapshot).replace("VERSION", UPGRADE_VERSION).split()
         recording = self._locate_recording(case.members)
         environment = {
             name: value for name, value in os.environ.items() if name not in REAL_ACCOUNT_VARIABLES
