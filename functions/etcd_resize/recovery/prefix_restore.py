@@ -183,7 +183,7 @@ class PrefixRestore:
 
     def begin_history(self, _request: BeginHistory) -> BeginHistoryReply:
         """Return the start of the last recovery, and say that this function knows ranges."""
-        return {"RecoveredAt": self._state.recovery.started_at, "KnowsRanges": True}
+        return {"RecoveredAt": self._state.recovery.started_at}
 
     def list_changes(self, request: ReadHistory) -> HistoryReply:
         """Return the deletions and overwrites in the snapshot."""

@@ -229,7 +229,7 @@ def show_prefix_restore() -> str:
     )
     account = create_account_with_responses(
         {
-            "begin-history": {"RecoveredAt": 0, "KnowsRanges": True},
+            "begin-history": {"RecoveredAt": 0},
             "begin": {
                 "Plan": to_dict(PrefixRestorePlan(1, 48231, "")),
                 "RecoveredAt": 0,
