@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from etcd_resize.model.aws.copy_keys import COPIES_HELP, find_copy_bucket_without_key
 from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.planning.silence import join_remedies
 from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
     SNAPSHOT,
@@ -112,7 +113,7 @@ def check_zone_tolerance(situation: Situation) -> Iterator[Finding]:
     if not (warning := move or size):
         return
     command = format_actions(parse_actions(warning.command), situation.options)
-    remedy = ". Otherwise, ".join(problem.remedy for problem in (size, move) if problem and problem.remedy)
+    remedy = join_remedies(*(problem.remedy for problem in (size, move) if problem))
     yield Finding(
         "zone",
         f"Warning: {warning.text}",
