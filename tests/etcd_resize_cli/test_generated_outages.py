@@ -108,9 +108,9 @@ def check_race(first: str, second: str) -> None:
             scenario.follow_advice()
 
 
-@pytest.mark.parametrize("shard", list_shards(40))
+@pytest.mark.parametrize("shard", list_shards(80))
 def test_every_pair_of_faults_against_every_command(shard: int) -> None:
-    for faults, command in select_shard(OUTAGES, shard, 40):
+    for faults, command in select_shard(OUTAGES, shard, 80):
         check_outage(faults, command)
 
 

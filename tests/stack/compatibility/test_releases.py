@@ -315,7 +315,7 @@ def exercise_command(shell: DocShell, world: World, command: str, client: str, s
     assert f"{size} of {size} members are healthy" in run("status")
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_this_command_works_on_the_last_release_and_its_command_works_on_this_one(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:

@@ -87,7 +87,7 @@ def assert_status_leads_to_writes(world: World, desk: DocShell) -> None:
     assert read_test_keys(world) == {b"k-early", b"k-late", b"k-after"}
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_snapshot_of_a_full_database_is_restored_in_its_own_stack(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

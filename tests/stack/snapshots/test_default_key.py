@@ -46,6 +46,7 @@ def read_status(shell: DocShell) -> str:
     return " ".join(shell.run_commands(["etcd-resize status"]).split())
 
 
+@pytest.mark.ci
 def test_snapshots_restore_after_each_change_of_the_key_and_after_the_deletion(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:

@@ -58,6 +58,7 @@ def remove_buckets_and_keys(
     return [playground.client("kms").describe_key(KeyId=key)["KeyMetadata"]["KeyState"] for key in keys]
 
 
+@pytest.mark.ci
 def test_repair_and_delete_keep_the_data_although_the_key_is_lost(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
