@@ -105,11 +105,10 @@ def _build_aws_failure_fault(
     return Fault(name, "aws", name, expected_outcome, size, next_size, run, alone=alone)
 
 
-MEMBER_OBJECTS, SNAPSHOT_OBJECTS, DESCRIBE_INSTANCES_CALL = (
-    "BUCKETmembers/",
-    "BUCKETsnapshots/",
-    "Action=DescribeInstances&",
-)
+MEMBER_OBJECTS = "BUCKETmembers/"
+SNAPSHOT_OBJECTS = "BUCKETsnapshots/20"
+"""A snapshot's name begins with its year. The preflight's test upload into the same folder must still succeed."""
+DESCRIBE_INSTANCES_CALL = "Action=DescribeInstances&"
 FAULTS = (
     _build_aws_failure_fault(
         "EC2 cannot be reached before a grow",
