@@ -40,6 +40,25 @@ def check_writes(
     world.expect(is_outage or not failures, f"{len(failures)} writes failed: {failures[:1]}")
 
 
+def check_last_snapshot(world: FaultWorld, bucket: str) -> None:
+    """Check that the newest snapshot that the stack's deletion has left has every acknowledged write."""
+    s3 = world.playground.client("s3")
+    listing = s3.list_objects_v2(Bucket=bucket, Prefix=f"{world.stack}/snapshots/last-")
+    name = max((entry["Key"] for entry in listing.get("Contents", ())), default="")
+    check_saved_writes(world, s3.get_object(Bucket=bucket, Key=name)["Body"].read() if name else b"")
+
+
+def check_saved_writes(world: FaultWorld, snapshot: bytes) -> None:
+    """Stop the client, and add each acknowledged write whose key the snapshot lacks to ``world.lost_writes``."""
+    stream = world.write_stream
+    stream.stop()
+
+    missing = (
+        number for number in stream.ledger.acked_numbers if stream.keys.build_key(number) not in snapshot
+    )
+    world.lost_writes = sorted({*world.lost_writes, *missing})
+
+
 def _wait_until_settled(world: FaultWorld, find_problems: Callable[[], Iterable[str]]) -> None:
     """Repeat a check until it finds no problems, and record any problems that are left at the timeout."""
     deadline = time.monotonic() + SETTLE_TIMEOUT_SECONDS

@@ -77,7 +77,7 @@ class Lifecycle:
             if world.machines:
                 world.problems.append("the deletion has left an instance")
             else:
-                self._check_last_snapshot()
+                checks.check_last_snapshot(world, self._bucket)
             return
         world.id = self._playground.get_stack_id(world.stack)  # A second attempt creates a new stack.
         world.wait_for_healthy_voters(SIZE_BY_PHASE[phase])
@@ -126,14 +126,3 @@ class Lifecycle:
         }
         assignments = shlex.join(f"{name}={value}" for name, value in parameters.items())
         return f"etcd-resize --stack {world.stack} deploy --yes {assignments}"
-
-    def _check_last_snapshot(self) -> None:
-        """Record each acknowledged write as lost whose key the deletion's newest snapshot lacks."""
-        world, s3, stream = self._world, self._playground.client("s3"), self._world.write_stream
-        listing = s3.list_objects_v2(Bucket=self._bucket, Prefix=f"{world.stack}/snapshots/last-")
-        name = max((entry["Key"] for entry in listing.get("Contents", ())), default="")
-        snapshot = s3.get_object(Bucket=self._bucket, Key=name)["Body"].read() if name else b""
-        missing = (
-            number for number in stream.ledger.acked_numbers if stream.keys.build_key(number) not in snapshot
-        )
-        world.lost_writes = sorted({*world.lost_writes, *missing})

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from playground.faults.checks import check_saved_writes
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.names import find_name_violations
@@ -73,7 +74,6 @@ def check_deletion_fails_if_snapshot_is_denied(world: FaultWorld, _: ResponseMai
     The scenario then saves a snapshot by hand and forces the deletion, as docs/incidents/failed-deletion.md describes.
     """
     size = world.size
-    world.run_etcdctl("put", "kept", "the last write")
     world.write_control_file("calls", world.build_aws_call_fault_rule(f"/{world.stack}/snapshots/", "refuse"))
     world.try_delete()
     world.expect_stack_status("DELETE_FAILED")
@@ -82,9 +82,10 @@ def check_deletion_fails_if_snapshot_is_denied(world: FaultWorld, _: ResponseMai
     world.expect_stack_status("DELETE_FAILED")
     protected = [machine for machine in world.machines if machine.state == "running" and machine.protected]
     world.expect(len(protected) == size, f"{len(protected)} of {size} instances run and are protected")
+    world.write_stream.stop()
     snapshot_path = world.playground.directory / f"{world.stack}.db"
     world.run_etcdctl("snapshot", "save", str(snapshot_path), endpoint=world.endpoints[0])
-    world.expect(b"the last write" in snapshot_path.read_bytes(), "the snapshot lacks the last write")
+    check_saved_writes(world, snapshot_path.read_bytes())
     groups = world.playground.client("ec2").describe_security_groups()["SecurityGroups"]
     peer_rules = [
         rule

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from playground.faults.checks import check_last_snapshot
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.names import find_name_violations
@@ -13,6 +14,7 @@ from playground.faults.rows.resizes import (
 )
 from playground.faults.world import FaultWorld
 from playground.host import tools
+from playground.load.client_bundle import get_bucket_name
 
 ROUTE_53_CALLS = "/2013-04-01/"
 """The version of the API, which is part of the URL of every call to Route 53."""
@@ -96,13 +98,16 @@ def check_late_rollback_of_upgrade_keeps_names(world: FaultWorld, _: ResponseMai
 def check_deletion_after_late_rollback_leaves_no_records(world: FaultWorld, _: ResponseMailbox) -> None:
     """Delete a stack whose rollback has kept the records of members that CloudFormation no longer tracks.
 
-    Their instances make the deletion fail, and keep their names until ``etcd-resize delete`` terminates them.
+    The deletion stops these members, too, and saves their data. Their instances then make it fail, until
+    ``etcd-resize delete`` terminates them.
     """
+    bucket = get_bucket_name(world.playground, world.stack)
     _roll_back_upgrade_late(world)
+
     world.try_delete()
     world.expect_stack_status("DELETE_FAILED")
-    world.problems += (f"after the failed deletion, {problem}" for problem in find_name_violations(world))
     world.finish_failed_deletion()
+    check_last_snapshot(world, bucket)
 
 
 def _roll_back_upgrade_late(world: FaultWorld) -> None:
@@ -211,7 +216,7 @@ FAULTS = (
         name="a late rollback of an upgrade, and a deletion",
         group="names",
         cause="the response to an upgrade is lost when the old members have left, and the stack is deleted",
-        after="the new members keep their names until the deletion, which leaves no record",
+        after="the deletion saves every write of the new members, and leaves no record",
         size=1,
         next_size=0,
         run=check_deletion_after_late_rollback_leaves_no_records,

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from playground.faults.checks import check_last_snapshot
 from playground.faults.fault import Fault
 from playground.faults.mailbox import ResponseMailbox
 from playground.faults.rows.resizes import (
@@ -23,6 +24,7 @@ from playground.faults.rows.resizes import (
     read_member_ids,
 )
 from playground.faults.world import FaultWorld
+from playground.load.client_bundle import get_bucket_name
 from playground.load.world import SHORT_TIMEOUT_PARAMETERS
 from playground.machines import machines
 from playground.machines.machines import Machine
@@ -195,16 +197,13 @@ def build_death_after_promotion_scenario(
 
 def check_deletion_without_quorum_saves_survivor(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that the deletion of a cluster that has lost one of its two members saves the data of the other."""
-    world.run_etcdctl("put", "kept", "the last write", endpoint=world.endpoints[1])
-    s3, bucket = world.playground.client("s3"), world.playground.get_outputs(world.stack)["SnapshotsBucket"]
+    bucket = get_bucket_name(world.playground, world.stack)
     lost = world.get_machine(1).instance
     world.playground.unprotect_instances(lost)
     world.playground.client("ec2").terminate_instances(InstanceIds=[lost])
     world.try_delete()
     world.expect(not world.machines, f"machines are left: {[machine.name for machine in world.machines]}")
-    saved = s3.list_objects_v2(Bucket=bucket, Prefix=f"{world.stack}/snapshots/last-").get("Contents", ())
-    contents = (s3.get_object(Bucket=bucket, Key=entry["Key"])["Body"].read() for entry in saved)
-    world.expect(any(b"the last write" in content for content in contents), "no snapshot has the last write")
+    check_last_snapshot(world, bucket)
 
 
 def check_deletion_is_refused_if_nobody_answers(world: FaultWorld, _: ResponseMailbox) -> None:
