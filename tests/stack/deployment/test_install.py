@@ -86,7 +86,7 @@ def test_upgrade_step_installs_the_new_command_and_keeps_the_samconfig(tmp_path:
 def test_the_installed_command_prints_the_manual_without_aws(computer: UserComputer) -> None:
     manual, settings = load_manual(), {"AWS_PROFILE": "does-not-exist"}
     assert computer.run("etcd-resize help", settings) == "\n".join(manual.format_topic_list()) + "\n"
-    assert computer.run("etcd-resize help docs/operations.md#disk-full", settings).startswith("# Disk full")
+    assert computer.run("etcd-resize help docs/incidents/disk-full.md", settings).startswith("# Disk full")
 
 
 def test_the_installed_command_creates_and_resizes_a_cluster_and_shows_its_keys(
@@ -126,4 +126,4 @@ def test_the_installed_command_creates_and_resizes_a_cluster_and_shows_its_keys(
         assert computer.run("etcd-resize etcdctl put /config/color blue", deployer) == "OK\n"
         assert computer.run("etcd-resize etcdctl del /config/color", deployer) == "1\n"
         history = computer.run("etcd-resize history", playground.aws_variables)
-        assert "1 key was deleted under /config/color" in history
+        assert "1 key was deleted under /config/ (/config/color)." in history
