@@ -71,12 +71,7 @@ def rotate_authority(world: SimulatedStack) -> None:
     world.resize(len(world.member_entries), TlsAuthorities="1,2")
 
 
-def delete(world: SimulatedStack) -> None:
-    world.stacks.stack = replace(world.stacks.stack, status=StackStatus.DELETE_IN_PROGRESS)
-    world.delete()
-
-
-OPERATIONS = (replace_all, upgrade, shrink_and_grow, defragment, rotate_authority, delete)
+OPERATIONS = (replace_all, upgrade, shrink_and_grow, defragment, rotate_authority)
 CASES_IN_CI = {(replace_all, "1.2GiB", 3), (defragment, "8GiB", 3)}
 
 
@@ -100,6 +95,20 @@ def test_creation_and_healthy_work_send_no_notification(
     assert watch.samples["HasLeader"]
     assert (watch.notifications, watch.world.instances.power_actions) == ([], [])
     assert (watch.samples["MembersUnhealthy"], watch.samples["MembersOff"]) == ([], [])
+
+
+def test_health_check_that_outlives_a_deletion_restarts_no_stopped_member() -> None:
+    """CloudFormation deletes ``Watch`` and its alarms at once, but that deletion can fail."""
+    watch = create_watched_stack(3, "8GiB")
+    world = watch.world
+    watch.wait(2)
+
+    world.stacks.stack = replace(world.stacks.stack, status=StackStatus.DELETE_IN_PROGRESS)
+    world.delete()
+    watch.wait(5)
+
+    assert watch.samples["HasLeader"]
+    assert world.instances.power_actions == []
 
 
 def interrupt_growth() -> AlarmWatch:

@@ -454,6 +454,11 @@ def test_everything_that_launches_or_changes_a_member_waits_for_the_settings() -
         assert "Settings" in find_dependencies(TEMPLATE, name)
 
 
+def test_deletion_of_the_alarms_waits_for_no_resource() -> None:
+    """Otherwise, they would fire while a deletion has stopped the members, and saves their last writes."""
+    assert [name for name in TEMPLATE["Resources"] if "Watch" in find_dependencies(TEMPLATE, name)] == []
+
+
 def test_logical_id_of_a_role_of_release_0_2_has_another_type() -> None:
     """CloudFormation therefore refuses a direct update from the releases that have no ``Settings``."""
     assert TEMPLATE["Resources"]["HealthRole"] == {"Type": "AWS::CloudFormation::WaitConditionHandle"}
