@@ -8,10 +8,8 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property
-from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
-from pkgutil import iter_modules
 from tempfile import mkdtemp
 from typing import Any
 
@@ -19,7 +17,7 @@ import boto3
 import pytest
 from botocore.credentials import Credentials
 
-from etcd_resize_cli import release_files, subcommands
+from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.cloud.s3.uploads import NESTED_TEMPLATE_NAMES
 from etcd_resize_cli.cloud.session.account import Account
@@ -44,10 +42,6 @@ from tests.support.account.services.sts import StsService
 from tests.support.account.session import FakeSession
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.clock import FakeClock
-
-# The command imports a subcommand when it first runs. Inside a patch, the new modules would keep the stub for good.
-for _module in iter_modules(subcommands.__path__):
-    import_module(f"{subcommands.__name__}.{_module.name}")
 
 
 class FakeAccount:

@@ -22,6 +22,12 @@ from etcd_resize_cli.cloud.functions import job_logs
 from etcd_resize_cli.cloud.session import background
 from tests.support.fakes.clock import FakeClock
 
+COMMAND_MODULES = [
+    importlib.import_module(entry.name)
+    for entry in pkgutil.walk_packages(etcd_resize_cli.__path__, "etcd_resize_cli.")
+]
+"""All modules of the command. They are imported now, because one that is first imported in a patch keeps the stub."""
+
 MAX_PAUSE_SECONDS = 150.0
 
 
@@ -85,6 +91,4 @@ def _run_task(_pool: object, task: Callable[..., Any], /, *arguments: Any, **key
 
 @cache
 def _list_modules_that_import(name: str) -> list[ModuleType]:
-    entries = pkgutil.walk_packages(etcd_resize_cli.__path__, "etcd_resize_cli.")
-    modules = [botocore.waiter, *(importlib.import_module(entry.name) for entry in entries)]
-    return [module for module in modules if hasattr(module, name)]
+    return [module for module in (botocore.waiter, *COMMAND_MODULES) if hasattr(module, name)]
