@@ -182,7 +182,7 @@ class PrefixRestore:
         return bool(secret) and hmac.compare_digest(expected.encode(), self._request.proof.encode())
 
     def begin_history(self, _request: BeginHistory) -> BeginHistoryReply:
-        """Return the start of the last recovery, and say that this function knows ranges."""
+        """Return the start of the last recovery."""
         return {"RecoveredAt": self._state.recovery.started_at}
 
     def list_changes(self, request: ReadHistory) -> HistoryReply:

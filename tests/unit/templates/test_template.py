@@ -455,7 +455,7 @@ def test_everything_that_launches_or_changes_a_member_waits_for_the_settings() -
 
 
 def test_deletion_of_the_alarms_waits_for_no_resource() -> None:
-    """Otherwise, they would fire while a deletion has stopped the members, and saves their last writes."""
+    """A deletion stops the members to save their last writes, which would fire any alarm that still exists."""
     assert [name for name in TEMPLATE["Resources"] if "Watch" in find_dependencies(TEMPLATE, name)] == []
 
 
