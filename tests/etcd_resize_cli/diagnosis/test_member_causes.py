@@ -12,7 +12,13 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.health.history import MemberHistory
-from etcd_resize.model.instance_status import NOT_ADDED_ERROR, REMOVED_ERROR, UNKNOWN, UNREACHABLE
+from etcd_resize.model.instance_status import (
+    NO_PEER_ERROR,
+    NOT_ADDED_ERROR,
+    REMOVED_ERROR,
+    UNKNOWN,
+    UNREACHABLE,
+)
 from etcd_resize.model.membership import Health
 from etcd_resize.model.probes.member_metrics import MemberMetrics
 from etcd_resize.planning.health.evidence import MemberEvidence, collect_figures
@@ -135,7 +141,9 @@ def test_quorum_is_unknown_if_no_member_answers(world: MonitoredStack) -> None:
     assert ("cannot write" in printed, command) == (False, REPAIR)
 
 
-@pytest.mark.parametrize(("error", "has_joined"), [(NOT_ADDED_ERROR, False), (REMOVED_ERROR, True)])
+@pytest.mark.parametrize(
+    ("error", "has_joined"), [(NO_PEER_ERROR, False), (NOT_ADDED_ERROR, False), (REMOVED_ERROR, True)]
+)
 def test_member_that_the_cluster_does_not_list_does_not_hold_up_a_repair(
     world: MonitoredStack, error: str, *, has_joined: bool
 ) -> None:
