@@ -136,6 +136,12 @@ def test_busy_stack_is_left_alone_and_a_healthy_cluster_needs_no_step() -> None:
     assert heal("serving serving serving", None, stack=busy) == []
 
 
+@pytest.mark.parametrize("outage", [Outage("i-3", 0), HOPELESS])
+def test_member_of_a_partly_deleted_stack_is_neither_started_nor_replaced(outage: Outage) -> None:
+    stack = StackDescription("DELETE_FAILED", role="role")
+    assert heal(outage=outage, state="stopped", stack=stack) == ["stack"]
+
+
 # --- Replacements ---
 
 
