@@ -9,7 +9,7 @@ import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import cast
+from unittest.mock import patch
 
 import etcd3
 import pytest
@@ -275,10 +275,11 @@ def test_separate_stack_adds_a_member_through_another_stacks_function(
             members = [machine.address for stack in (world, extra_stack) for machine in stack.machines]
             assert resolve_records(playground, outputs["Domain"]) == sorted(members)
         assert [machine.protected for machine in extra_stack.machines] == [True]
-        account = cast("Account", playground)
-        stack = find_stack(account, world.stack)
-        assert stack
-        assert list_owned_instance_ids(account, stack) == [machine.instance for machine in world.machines]
+        with patch.dict("os.environ", playground.aws_variables):
+            account = Account()
+            stack = find_stack(account, world.stack)
+            assert stack
+            assert list_owned_instance_ids(account, stack) == [machine.instance for machine in world.machines]
         with pytest.raises(ClientError, match=f"is imported by stack {extra_stack.stack}"):
             world.delete()  # The other stack would lose its function.
         world.resize(2)
