@@ -266,12 +266,12 @@ class Scenario:
 
 
 def read_leader_changes(playground: Playground) -> list[float]:
-    """Return the times at which a member became the leader, from the logs of all past and present members."""
+    """Return the times at which a member became the leader, from the JSON logs of all past and present members."""
     return [
         datetime.fromisoformat(json.loads(line)["ts"]).timestamp()
         for log in playground.directory.glob("machines/*/etcd.log")
         for line in log.read_text(encoding="utf-8", errors="replace").splitlines()
-        if " became leader at term " in line
+        if " became leader at term " in line and line.startswith("{")
     ]
 
 

@@ -13,8 +13,11 @@ MAX_GAP_SECONDS = 2.0
 """The goal for the time between two successful writes."""
 LEADER_CHANGE_TOLERANCE_SECONDS = 1.0
 """How close to the election of a new leader a write must have started to count as dropped by etcd."""
-DROPPED_WRITE_PATTERN = re.compile(r"proposal dropped|leader changed|timed? ?out|deadline", re.IGNORECASE)
-"""The errors of a dropped write. If a follower has forwarded the write, the client only sees its own timeout."""
+DROPPED_WRITE_PATTERN = re.compile(
+    r"proposal dropped|leader changed|timed? ?out|deadline|server stopped", re.IGNORECASE
+)
+"""The errors of a dropped write. A write that a follower has forwarded waits until its timeout, or until that follower
+is removed."""
 EVENT_PATTERN = re.compile(r"^(\d+) (written|failed|watched) ?(.*)\n", re.MULTILINE)
 TABLE_HEADER = (
     *("Library", "Endpoints", "Failed writes", "Dropped writes", "Longest gap, s", "Lost leases"),

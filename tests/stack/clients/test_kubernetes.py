@@ -19,6 +19,8 @@ from typing import Any
 import pytest
 import yaml
 
+from bench.libraries.client_libraries import read_leader_changes
+from bench.libraries.client_results import DROPPED_WRITE_PATTERN, LEADER_CHANGE_TOLERANCE_SECONDS
 from etcd_resize.etcd.client import create_client
 from etcd_resize.planning.maintenance.housekeeping import DRAIN_THRESHOLD_BYTES
 from etcd_resize.planning.recovery.point_in_time import MARGIN_SECONDS
@@ -45,8 +47,6 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(2400)]
 
 MEMBER_DISK_BYTES = 4 * 1024**3
 """Room for a database of 1 GB, its write-ahead log, and the copy that a defragmentation writes."""
-LEADER_CHANGE_ERROR_PATTERN = re.compile("request timed out|leader changed|proposal dropped")
-"""etcd's errors for a write that it drops while the leadership moves."""
 NODE_LEASES_PATH = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 LEASE_RENEWAL_COUNT = 2000
 
@@ -172,7 +172,12 @@ class KubernetesStack:
         """Run etcd-resize commands under traffic. Without retries, only a leader change may fail a write."""
         with self.assert_nothing_lost(", ".join(commands)) as traffic:
             self.desk.run_commands([f"etcd-resize {command}" for command in commands])
-        assert [error for error in traffic.failed if not LEADER_CHANGE_ERROR_PATTERN.search(error)] == []
+
+        elections = read_leader_changes(self.world.playground)
+        for write in traffic.failed:
+            earliest = write.started_at - LEADER_CHANGE_TOLERANCE_SECONDS
+            assert DROPPED_WRITE_PATTERN.search(write.message), write
+            assert any(earliest <= election <= write.failed_at for election in elections), write
 
     @contextmanager
     def add_ballast(self, megabytes: int) -> Iterator[None]:

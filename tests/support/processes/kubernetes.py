@@ -13,6 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from http import HTTPStatus
 from http.client import HTTPException, HTTPResponse, HTTPSConnection
 from itertools import count
@@ -195,14 +196,22 @@ def fetch_response(connection: HTTPSConnection, path: str, body: object = None) 
     return response.status, response.read()
 
 
+@dataclass(frozen=True)
+class FailedWrite:
+    """The first attempt of a write, if it has failed. The times are seconds since the epoch."""
+
+    message: str
+    started_at: float
+    failed_at: float
+
+
 class Traffic:
     """A context manager in which several clients create ConfigMaps, while a watcher keeps a copy of all of them."""
 
     def __init__(self, server: ApiServer, prefix: str) -> None:
         self._server, self._names = server, map(f"{prefix}-{{}}".format, count())
         self.acknowledged: list[str] = []
-        self.failed: list[str] = []
-        """The error message of each write whose first attempt failed."""
+        self.failed: list[FailedWrite] = []
         self.given_up: list[str] = []
         """The writes that failed despite the retries that the page recommends."""
         self.longest = 0.0
@@ -252,9 +261,10 @@ class Traffic:
         wait_until(lambda: len(self.acknowledged) >= goal, "Kubernetes takes writes", TIMEOUT_SECONDS)
 
     def __str__(self) -> str:
+        errors = Counter(write.message for write in self.failed)
         return (
             f"{len(self.acknowledged)} acknowledged, {len(self.failed)} failed at first, {len(self.given_up)} with"
-            f" retries, longest {self.longest:.1f} s, {self.list_count - 1} new lists {dict(Counter(self.failed))}"
+            f" retries, longest {self.longest:.1f} s, {self.list_count - 1} new lists {dict(errors)}"
         )
 
     def _write_until_stopped(self) -> None:
@@ -268,6 +278,7 @@ class Traffic:
                 time.sleep(WRITE_PAUSE_SECONDS)
 
     def _create_with_retries(self, connection: HTTPSConnection, name: str) -> bool:
+        started_at = time.time()
         for attempt in range(ATTEMPTS):
             try:
                 status, body = fetch_response(connection, CONFIGMAPS_PATH, {"metadata": {"name": name}})
@@ -277,7 +288,7 @@ class Traffic:
             if status == HTTPStatus.CREATED or (attempt and status == HTTPStatus.CONFLICT):
                 return True
             if not attempt:
-                self.failed.append(json.loads(body)["message"])
+                self.failed.append(FailedWrite(json.loads(body)["message"], started_at, time.time()))
             time.sleep(RETRY_PAUSE_SECONDS)
         return False
 
