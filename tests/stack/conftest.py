@@ -13,7 +13,12 @@ from playground.load.world import World
 from playground.machines import network
 from tests.support.checkout.shared_build import install_shared_build
 from tests.support.machines import containers
-from tests.support.processes.addresses import STACKS_CONTAINERS_NETWORK, STACKS_NETWORK, find_free_port
+from tests.support.processes.addresses import (
+    COMMAND_NETWORK,
+    STACKS_CONTAINERS_NETWORK,
+    STACKS_NETWORK,
+    find_free_port,
+)
 from tests.support.processes.etcd import require_etcd
 
 
@@ -47,6 +52,16 @@ def playground_containers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         playground.package()
         yield playground
     assert containers.find_leftovers(network.derive_network_name(folder)) == []
+
+
+@pytest.fixture(scope="module")
+def empty_account(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
+    """Start a playground for one module, without the roles and stacks that other tests leave."""
+    folder = tmp_path_factory.mktemp("account")
+    with Playground(folder, network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()) as running:
+        install_shared_build(running, tmp_path_factory)
+        running.package()
+        yield running
 
 
 @pytest.fixture

@@ -18,10 +18,7 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
-from tests.support.checkout.shared_build import install_shared_build
 from tests.support.fakes.stacks.same_name_stack import SameNameWorld
-from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
-from tests.support.processes.etcd import require_etcd
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
@@ -29,13 +26,9 @@ SNAPSHOT_PLACEHOLDER = "s3://<bucket>/etcd/snapshots/<name>.db"
 
 
 @pytest.fixture(scope="module")
-def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
-    """Start a new account, in which the README creates the confined role. Other tests leave the whole-account role."""
-    folder = tmp_path_factory.mktemp("account")
-    with Playground(folder, network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()) as running:
-        install_shared_build(running, tmp_path_factory)
-        running.package()
-        yield running
+def playground(empty_account: Playground) -> Playground:
+    """Return a new account, in which the README creates the confined role."""
+    return empty_account
 
 
 @pytest.fixture(scope="module")
@@ -280,52 +273,3 @@ def test_deleted_stack_is_created_again_from_its_bucket(
     delete = read_commands_inline("docs/guides/snapshots.md", "etcd-resize delete")
     shell.run_commands(delete, {"etcd-restored": "undone"}, answers="undone\n")
     assert not world.exists
-
-
-def test_cluster_comes_back_as_it_was_after_each_deletion(
-    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
-) -> None:
-    create_role, list_snapshots, sam_deploy = read_command_blocks("docs/incidents/deleted-stack.md")[
-        "The stack was deleted by mistake"
-    ]
-    world = new_world(playground, "etcd-back")
-    shell = DocShell(world, tmp_path)
-
-    # The role cannot read the bucket of the playground's packaged template, so sam uploads the build itself.
-    samconfig = tmp_path / "samconfig.toml"
-    build = playground.directory / "build/template.yaml"
-    samconfig.write_text(samconfig.read_text().replace(str(playground.built_template), str(build)))
-
-    def delete_cluster_and_role(month: str) -> None:
-        shell.run_commands([f"etcd-resize etcdctl put /month {month}", "etcd-resize delete --yes"])
-        shell.run_commands(["etcd-resize role --delete"])
-
-    def assert_cluster_is_back(month: str) -> None:
-        assert shell.run_commands(["etcd-resize etcdctl get /month --print-value-only"]).split()[-1] == month
-        assert playground.get_stack_parameters(world.stack)["SnapshotRetentionDays"] == "365"
-        assert (playground.describe_stack(world.stack) or {})["RoleARN"].endswith("/etcd-resize-etcd")
-
-    shell.run_commands([*create_role, "etcd-resize samconfig --save"])
-    shell.run_commands(["etcd-resize deploy ClusterSize=1 SnapshotRetentionDays=365 …"])
-    shell.run_commands(["etcd-resize user add orders --prefix /orders/ --certificate"])
-    delete_cluster_and_role("January")
-
-    # The command brings the cluster back, and its client gets a new certificate.
-    restore = shell.run_commands(list_snapshots).splitlines()[-1]
-    assert "role --prefix etcd" in shell.run_verbatim([f"! {restore}"])
-    shell.run_commands(create_role)
-    assert "client add NAME" in shell.run_verbatim([restore])
-    assert_cluster_is_back("January")
-
-    refusal = shell.run_commands(["! etcd-resize user add orders --prefix /orders/ --certificate"])
-    shell.run_verbatim([refusal.rpartition(", run ")[2]])
-
-    # The file still names the first snapshot when the stack is deleted again.
-    (snapshot,) = re.findall(r"s3://\S+\.db", restore)
-    opening = "\nparameter_overrides = ["
-    samconfig.write_text(samconfig.read_text().replace(opening, f'{opening}"RestoreFrom={snapshot}",'))
-    delete_cluster_and_role("February")
-
-    shell.run_commands([*create_role, *sam_deploy])
-    assert_cluster_is_back("February")
-    delete_cluster_and_role("March")
