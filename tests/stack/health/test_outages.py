@@ -328,6 +328,7 @@ def test_commands_that_status_suggests_end_the_outage(
     assert re.fullmatch("; ".join(expected), "; ".join(commands)), commands
     night.world.wait_for_healthy_voters(3)
     night.set_alarms(alarms, "OK")
+    assert "night is fine" in (status := night.run_status()), status
 
 
 @pytest.mark.long

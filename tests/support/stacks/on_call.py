@@ -40,8 +40,11 @@ class OnCallSession:
         return dict(json.loads(response["Body"].read()))
 
     def write_object(self, name: str, record: Mapping[str, Any]) -> None:
-        """Write one of the cluster's JSON objects to the bucket."""
-        self._s3.put_object(Bucket=self._bucket, Key=f"night/{name}", Body=json.dumps(record).encode())
+        """Write one of the cluster's JSON objects. Like the functions, avoid the bucket's key, which is for snapshots."""
+        body = json.dumps(record).encode()
+        self._s3.put_object(
+            Bucket=self._bucket, Key=f"night/{name}", Body=body, ServerSideEncryption="AES256"
+        )
 
     def delete_objects(self, prefix: str) -> None:
         """Delete the cluster's objects whose names start with this prefix."""
