@@ -79,6 +79,10 @@ def test_manual_finds_the_key_that_a_failed_creation_of_release_0_12_has_publish
     world = new_world(release.playground, "exposed")
     shell, s3 = DocShell(world, tmp_path), release.playground.client("s3")
     upload_ca(shell, world, SAVE_WITH_KEY)
+    # That release cannot read an object that has a KMS key.
+    document = {"Bucket": world.stack, "Key": "authority.json"}
+    s3.put_object(**document, Body=s3.get_object(**document)["Body"].read())
+
     assert not deploy_release(release, world, TimeoutSeconds="10").ok
     bucket = find_bucket(shell, world)
     s3.put_object(Bucket=bucket, Key="exposed/client/ca.pem", Body=(tmp_path / "plain.pem").read_bytes())
