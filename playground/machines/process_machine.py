@@ -113,6 +113,8 @@ class EtcdUnitState:
     """The total number of starts since the machine booted."""
     last_failed_start: int = 0
     """The sequence number of the latest start after which etcd exited by itself."""
+    request_number: int = -1
+    """The number of the run request for which etcd was last started."""
 
 
 class ProcessMachine(SupervisedMachine):
@@ -268,6 +270,7 @@ class ProcessMachine(SupervisedMachine):
         return all(Path(path).exists() for path in self._unit.settings["ConditionPathExists"])
 
     def _run_with_restarts(self, request_number: int) -> None:
+        self._state.request_number = request_number
         self._state.restarts = -1  # systemd resets the counter to 0 at each explicit start.
         super()._run_with_restarts(request_number)
         self._state.active_state, self._state.pid = "inactive", 0
@@ -392,13 +395,17 @@ class ProcessMachine(SupervisedMachine):
         # The machine's scripts keep running after a power failure.
         if not machines.read_desired_power_state(self.folder)["running"]:
             return 1
-        previous_starts, is_inactive = self._state.starts, self._state.active_state == "inactive"
+        previous_starts = self._state.starts
         will_start = running and self._are_unit_conditions_met()
         if not will_start:  # systemd only evaluates conditions when it is asked to start the unit.
             self._stop_request_number = machines.read_desired_power_state(self.folder)["number"] + 1
         machines.write_desired_power_state(self.folder, running=True)
-        if not is_inactive:  # Otherwise, the signal could hit the etcd that this request starts.
-            machines.send_signal(self._get_machine_state(), signal.SIGTERM)
+
+        # The supervisor may already have started the etcd of this request, which must not get the signal.
+        machine = self._get_machine_state()
+        if self._state.request_number != machines.read_desired_power_state(self.folder)["number"]:
+            machines.send_signal(machine, signal.SIGTERM)
+
         if not wait:
             return 0
         if not will_start:  # An unmet condition is not a failure.
