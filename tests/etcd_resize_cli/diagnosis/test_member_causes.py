@@ -162,6 +162,15 @@ def test_member_that_the_cluster_does_not_list_does_not_hold_up_a_repair(
     assert command == REPAIR
 
 
+def test_quorum_is_unknown_if_the_only_member_that_was_not_removed_is_silent(world: MonitoredStack) -> None:
+    world.stop_etcd(1, 2, joined=True, fatal_error=REMOVED_ERROR)
+    world.stop_etcd(3, state=UNREACHABLE)
+
+    printed, _ = run_status(world)
+
+    assert printed.startswith("It is unknown whether etcd works")
+
+
 def test_full_disks_on_all_members_need_room_and_no_rebuild(world: MonitoredStack) -> None:
     world.stop_etcd(1, 2, 3, **FULL_DISK)
     printed, command = run_status(world)

@@ -21,6 +21,7 @@ from etcd_resize.model.health.report import (
     StoredMember,
     build_reported_member,
 )
+from etcd_resize.model.instance_status import NO_PEER_ERROR, NOT_ADDED_ERROR, REMOVED_ERROR
 from etcd_resize.model.membership import (
     ClusterView,
     Member,
@@ -113,6 +114,16 @@ class AssessedMember:
         """
         may_be_running = not (self.instance and (self.instance.is_stopped or self.instance.is_terminated))
         return bool(self.figures.deleted_files) or (self.figures.had_deleted_files and may_be_running)
+
+    @property
+    def is_outside_cluster(self) -> bool:
+        """Return whether the member's etcd exits because it has never joined the cluster, or has been removed from it.
+
+        The functions report no crash if the error dates from before the member has joined.
+        """
+        has_crashed = self.cause is not None and self.cause.kind == "crash"
+        error = self.figures.fatal_error or ""
+        return has_crashed and any(text in error for text in (NO_PEER_ERROR, NOT_ADDED_ERROR, REMOVED_ERROR))
 
     @property
     def may_vote(self) -> bool:
@@ -318,8 +329,16 @@ def _assess_quorum(report: HealthReport, voters: Sequence[AssessedMember]) -> Qu
 
 
 def _count_certain_voters(report: HealthReport, voters: Sequence[AssessedMember]) -> int:
-    """Count the voters. Without etcd's list, the stored state may have members that a failed growth never promoted."""
-    return len(voters) if report.members else min(len(voters), report.wanted or len(voters))
+    """Count the voters.
+
+    Without etcd's list, the stored state may have members that were removed by hand, or that a failed growth never
+    promoted.
+    """
+    if report.members:
+        return len(voters)
+
+    count = sum(not voter.is_outside_cluster for voter in voters)
+    return min(count, report.wanted or count)
 
 
 def count_votes(
