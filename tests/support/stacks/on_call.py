@@ -40,7 +40,7 @@ class OnCallSession:
         return dict(json.loads(response["Body"].read()))
 
     def write_object(self, name: str, record: Mapping[str, Any]) -> None:
-        """Write one of the cluster's JSON objects. Like the functions, avoid the bucket's key, which is for snapshots."""
+        """Write one of the cluster's JSON objects as the functions do, without the snapshots' KMS key."""
         body = json.dumps(record).encode()
         self._s3.put_object(
             Bucket=self._bucket, Key=f"night/{name}", Body=body, ServerSideEncryption="AES256"
