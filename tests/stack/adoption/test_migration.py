@@ -216,8 +216,9 @@ def test_import_survives_a_rollback_and_allows_a_repair_and_a_new_ca(
     with world.inject_fault("never-boot"):
         assert world.deploy(3, ExistingEndpoints="", TimeoutSeconds="5").status == "UPDATE_ROLLBACK_COMPLETE"
     (snapshot,) = shell.run_commands(["etcd-resize snapshot"]).split()
-    assert "run etcd-resize adopt" in shell.run_commands([f"! etcd-resize restore {snapshot} --yes"])
-    shell.run_commands(["etcd-resize adopt --dry-run"])
+    refusal = shell.run_commands([f"! etcd-resize restore {snapshot} --yes"])
+    (adopt_command,) = re.findall(r"to take it over, run (etcd-resize .*?adopt)\.", refusal, re.IGNORECASE)
+    shell.run_verbatim([f"{adopt_command} --dry-run"])
     assert SHARED_CA_WARNING in shell.deploy(import_commands)
     assert world.fingerprint_machines() == machines
 
