@@ -85,9 +85,9 @@ def test_manual_finds_the_key_that_a_failed_creation_of_release_0_12_has_publish
 
     assert not deploy_release(release, world, TimeoutSeconds="10").ok
     bucket = find_bucket(shell, world)
-    s3.put_object(Bucket=bucket, Key="exposed/client/ca.pem", Body=(tmp_path / "plain.pem").read_bytes())
-    for dialect in ("ignition", "coreos-cloudinit"):
-        for file in ("ca.pem", "plain.pem"):
+    for file in ("ca.pem", "plain.pem"):
+        s3.put_object(Bucket=bucket, Key="exposed/client/ca.pem", Body=(tmp_path / file).read_bytes())
+        for dialect in ("ignition", "coreos-cloudinit"):
             identity = Identity("exposed", "exposed-1", "10.0.0.1", tls=True)
             spec = MemberSpec(identity, "token", ca_certificate=(tmp_path / file).read_text())
             s3.put_object(
@@ -98,6 +98,7 @@ def test_manual_finds_the_key_that_a_failed_creation_of_release_0_12_has_publish
         *[("clean", "userdata")] * 2,
         ("published", "client"),
         *[("published", "userdata")] * 3,
+        ("unknown", "client"),  # The rollback has deleted the KMS key of the stack's own ca.pem.
     ]
     _, _, count_commands = read_search_commands()
     assert shell.run_commands(count_commands, {"/etc/etcd-resize/": ""}) == "2\n"
