@@ -582,10 +582,10 @@ def test_a_security_group_is_deleted_only_if_lambda_still_has_the_role_of_its_fu
     assert "has a dependent object" in cloud.playground.get_failure_reason("early")
     assert cloud.delete("early") == "DELETE_COMPLETE", "somebody has deleted the interfaces"
     assert (
-        cloud.create("late", TEMPLATE_HEADER + build_vpc_function_resources("DependsOn: Role"))
+        cloud.create("after", TEMPLATE_HEADER + build_vpc_function_resources("DependsOn: Role"))
         == "CREATE_COMPLETE"
     )
-    assert cloud.delete("late") == "DELETE_COMPLETE"
+    assert cloud.delete("after") == "DELETE_COMPLETE"
 
 
 def test_why_reports_early_validation_failures(cloud: StackClient) -> None:
