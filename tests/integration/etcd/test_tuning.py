@@ -215,10 +215,11 @@ def remove_corrupt_member_as_documented(etcd: Path, urls: list[str]) -> None:
     (odd_url,) = (url for url in urls if [*hashes.values()].count(hashes[url]) == 1)
     (member_id,) = (line.partition(",")[0] for line in member_lines if odd_url in line)
     for command in removal:
-        # etcd removes a member only after the others have been connected for five seconds.
-        retry = (
-            f"for attempt in $(seq 30); do {command.replace('ID', member_id)} && exit; sleep 1; done; exit 1"
-        )
+        # etcd removes a member only after the others have been connected for five seconds. A member that removes
+        # itself can stop before it replies.
+        attempt = f"output=$({command.replace('ID', member_id)} 2>&1)"
+        has_left = 'echo "$output" | grep -q "member not found"'
+        retry = f"for attempt in $(seq 30); do {attempt} || {has_left} && exit; sleep 1; done; exit 1"
         run_script(retry, etcd.parent, ",".join(urls))
 
 
