@@ -66,7 +66,7 @@ def copy_download_settings(files: Path, release: str) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("release", rootfs.RELEASE_TITLES)
 def test_unprivileged_user_can_run_the_demo_with_the_readme_packages(release: str, tmp_path: Path) -> None:
-    (install_command,) = read_commands_inline("README.md", "sudo apt install")
+    (install_command,) = read_commands_inline("README.md", "sudo apt install git")
     containers.require_containers()
     memory, files = tmp_path / "memory", tmp_path / "files"
     memory.mkdir()
