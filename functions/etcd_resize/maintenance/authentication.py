@@ -103,7 +103,7 @@ def remove_user(context: MaintenanceContext, name: str) -> Attributes:
 def enable_authentication(context: MaintenanceContext) -> operations.AuthenticationStatus:
     """Enable etcd's authentication, after creating root users for etcd and for the Lambda functions.
 
-    If etcd then rejects the functions, authentication is disabled again, and the error is raised. A temporary
+    If the functions then cannot log in, authentication is disabled again, and the error is raised. A temporary
     rescue user makes it possible to undo the change.
     """
     settings = context.stack.settings
@@ -141,7 +141,7 @@ def enable_authentication(context: MaintenanceContext) -> operations.Authenticat
             ("AuthDisable", {}), changes=False
         )
         raise error.with_context(
-            "authentication is disabled again, because etcd rejected the functions"
+            "authentication is disabled again, because the functions could not log in"
         ) from error
 
     context.stack.services.clock.sleep(LOGIN_GRACE_SECONDS)
