@@ -70,6 +70,7 @@ def connect_replica_first(scenario: Scenario) -> Node:
     return replica
 
 
+@pytest.mark.ci
 def test_lagging_replica_that_arrives_first_does_not_take_over(
     site: Site, new_etcd: RestorableEtcd, scenario: Scenario
 ) -> None:
@@ -97,6 +98,7 @@ def test_lagging_replica_that_arrives_first_loses_rows_without_the_pause(
         scenario.assert_no_rows_lost()
 
 
+@pytest.mark.ci
 def test_no_replica_takes_over_in_an_old_etcd_that_still_works(
     site: Site, new_etcd: RestorableEtcd, scenario: Scenario
 ) -> None:
