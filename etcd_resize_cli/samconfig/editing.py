@@ -18,9 +18,10 @@ def list_own_parameters(setting: object) -> set[str]:
 
 
 def set_parameter(setting: object, name: str, value: str, *, may_add: bool) -> object:
-    """Return a value of ``parameter_overrides`` that sets this parameter. Raise ValueError if there is none.
+    """Return a value of ``parameter_overrides`` that sets this parameter.
 
-    Included files are never edited. An added parameter comes last, so that it takes precedence over them.
+    Included files are never edited. An added parameter comes last, so that it takes precedence over them. Raise
+    ValueError if sam could not read the parameter back.
     """
 
     def propose_settings() -> Iterator[object]:
@@ -39,7 +40,7 @@ def set_parameter(setting: object, name: str, value: str, *, may_add: bool) -> o
 
 
 def set_tag(setting: object, name: str, value: str) -> object:
-    """Return a value of ``tags`` that sets this tag. Raise ValueError if there is none."""
+    """Return a value of ``tags`` that sets this tag. Raise ValueError if sam could not read it back."""
 
     def propose_settings() -> Iterator[object]:
         notations = values.list_tag_notations(name, value)
