@@ -168,7 +168,7 @@ def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster)
 def test_if_the_functions_cannot_log_in_authentication_is_disabled_again(cluster: ManagedCluster) -> None:
     assert "created" in cluster.run_etcdctl("user", "add", "resizer:another", user="")
     cluster.store_settings(cluster.bucket, EtcdUser="resizer", EtcdPasswordSecret="secret")
-    with pytest.raises(Refused, match=r"disabled again.*does not accept the user resizer"):
+    with pytest.raises(Refused, match=r"disabled again.*could not log in.*does not accept the user resizer"):
         cluster.run_maintenance("enable-auth")
     assert cluster.run_maintenance("list-users")["Authentication"] == "disabled"
     cluster.run_etcdctl("user", "delete", "resizer", user="")
