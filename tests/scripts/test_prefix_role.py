@@ -332,10 +332,21 @@ def test_default_prefix_cannot_change_the_stacks_of_the_roles(document: str) -> 
         assert all(re.match(r"cloudformation:(describe|get|list)", action) for action in allowed), allowed
 
 
-def test_role_tags_a_new_key_but_no_key_with_an_alias_or_another_prefix() -> None:
+@pytest.mark.parametrize("resource", ["*", f"arn:aws:kms:{HERE}:key/*"])
+@pytest.mark.parametrize("tags", [{}, {"aws:ResourceTag/etcd-resize:prefix": "orders"}])
+@pytest.mark.parametrize("aliases", [{}, {"kms:ResourceAliases": []}])
+def test_role_creates_a_tagged_key_however_kms_describes_it(
+    resource: str, tags: dict[str, str], aliases: dict[str, list[str]]
+) -> None:
+    """Regression: the role could not tag a new key if KMS presented the requested tags as the key's own."""
+    context = {"aws:RequestTag/etcd-resize:prefix": "orders", **tags, **aliases}
+
+    for action in ("kms:CreateKey", "kms:TagResource"):
+        assert is_allowed(get_statements("role"), action, resource, context), action
+
+
+def test_role_tags_no_key_with_an_alias_or_another_prefix() -> None:
     statements, request = get_statements("role"), {"aws:RequestTag/etcd-resize:prefix": "orders"}
-    assert is_allowed(statements, "kms:TagResource", "*", request)
-    assert is_allowed(statements, "kms:TagResource", KEY, request), "KMS demands the permission on all keys"
 
     for context in (
         {"aws:RequestTag/etcd-resize:prefix": "billing"},
