@@ -332,6 +332,36 @@ def test_default_prefix_cannot_change_the_stacks_of_the_roles(document: str) -> 
         assert all(re.match(r"cloudformation:(describe|get|list)", action) for action in allowed), allowed
 
 
+@pytest.mark.parametrize(
+    ("prefix", "key", "owner", "expected"),
+    [
+        ("etcd", "etcd/1a.template", ACCOUNT, True),
+        ("etcd", "etcd-test/1a", ACCOUNT, True),
+        ("etcd", "etcd/1a", "210987654321", False),
+        ("etcd", "1a", ACCOUNT, False),
+        ("etcd", "etcd.zip", ACCOUNT, False),
+        ("etcd", "billing/1a", ACCOUNT, False),
+        ("etcd", "billing/etcd/1a", ACCOUNT, False),
+        ("orders", "orders/1a", ACCOUNT, False),
+        ("orders", "etcd/1a", ACCOUNT, False),
+    ],
+)
+def test_only_the_default_role_reads_its_folders_in_the_bucket_of_sam(
+    prefix: str, key: str, owner: str, *, expected: bool
+) -> None:
+    documents = build_documents(prefix)
+    statements = [statement for name in ("inline", "Cluster", "Functions") for statement in documents[name]]
+    arn = f"arn:aws:s3:::aws-sam-cli-managed-default-samclisourcebucket-1/{key}"
+
+    allowed = {
+        action
+        for action in list_actions_on(arn)
+        if is_allowed(statements, action, arn, {"s3:ResourceAccount": owner})
+    }
+
+    assert allowed == ({"s3:getobject", "s3:getobjectversion"} if expected else set())
+
+
 @pytest.mark.parametrize("resource", ["*", f"arn:aws:kms:{HERE}:key/*"])
 @pytest.mark.parametrize("tags", [{}, {"aws:ResourceTag/etcd-resize:prefix": "orders"}])
 @pytest.mark.parametrize("aliases", [{}, {"kms:ResourceAliases": []}])
@@ -502,7 +532,7 @@ def test_policies_fit_with_the_longest_prefix_and_two_entries_in_each_list() -> 
 
 def iter_conditions() -> Iterator[tuple[str, str]]:
     """Yield each action of the prefix's policies with each condition key that its statement tests."""
-    for statements in build_documents(**NAMED).values():
+    for statements in (*build_documents(**NAMED).values(), build_documents("etcd")["inline"]):
         for statement in statements:
             for tests in statement.get("Condition", {}).values():
                 yield from ((action, key) for action in as_list(statement["Action"]) for key in tests)

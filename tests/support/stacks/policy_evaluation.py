@@ -48,10 +48,12 @@ def is_allowed(
 ) -> bool:
     """Return whether the statements allow a request that has these condition keys."""
     evaluator = _load_iam_evaluator()
+    # The evaluator ignores this key in the context, and takes the caller's account for the owner of each bucket.
+    account = (context or {}).get("s3:ResourceAccount", ACCOUNT)
     request = evaluator.EvalContext(
         f"arn:aws:iam::{ACCOUNT}:role/caller",
         "AssumedRole",
-        ACCOUNT,
+        account,
         action,
         resource,
         "eu-west-1",
