@@ -342,12 +342,16 @@ def get_artifact_location(definition: Mapping[str, Any]) -> tuple[str, str] | No
 
 
 def _is_object_missing(account: Account, bucket: str, key: str) -> bool:
+    """Return whether an object is known to be missing.
+
+    HeadObject would report it as forbidden to a user who may list only some folders of the bucket.
+    """
     try:
-        account.client("s3").head_object(Bucket=bucket, Key=key)
+        listing = account.client("s3").list_objects_v2(Bucket=bucket, Prefix=key, MaxKeys=1)
     except (BotoCoreError, ClientError) as error:
         denials.record_failure(CHECK_PURPOSE, error)
         return bool(NOT_FOUND_CODE_PATTERN.search(get_error_code(error)))
-    return False
+    return key not in {entry["Key"] for entry in listing.get("Contents", ())}
 
 
 def _find_nested_stack_unless_deleted(account: Account, resource: StackResource) -> Stack | None:

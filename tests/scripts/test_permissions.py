@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import fnmatch
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -33,6 +34,7 @@ from scripts.pages import permissions
 from scripts.service_role import __main__ as service_role
 from scripts.service_role.needs import READ_ACTION_PATTERN
 from tests.support.stacks.permissions import read_operator_policy
+from tests.support.stacks.policy_evaluation import ACCOUNT, Statement, is_allowed
 
 SOURCE_FILES = (
     *ROOT.glob("etcd_resize_cli/**/*.py"),
@@ -116,10 +118,19 @@ def list_permissions(policy: Mapping[str, Any]) -> set[tuple[str, ...]]:
     return {
         (statement["Effect"], action, resource, json.dumps(statement.get("Condition")))
         for statement in policy["Statement"]
-        for action in statement["Action"]
+        for pattern in statement["Action"]
+        for action in list_matching_actions(pattern)
         for resource in statement["Resource"]
         if resource == "*" or resource.split(":")[2] in list_services_of_resources(action)
     }
+
+
+def list_matching_actions(pattern: str) -> list[str]:
+    """Return all actions of IAM that a pattern matches, in lowercase."""
+    service, _, name = pattern.lower().partition(":")
+    actions = fnmatch.filter(service_role._load_iam_actions()[service]["Actions"], name)
+    assert actions, pattern
+    return [f"{service}:{action}" for action in actions]
 
 
 def list_services_of_resources(action: str) -> set[str]:
@@ -151,6 +162,60 @@ def test_compacting_the_on_call_policy_does_not_change_what_it_allows(
 ) -> None:
     compacted = build_policy()
     monkeypatch.setattr(operator_policies, "_combine_statements_across_services", list)
+    monkeypatch.setattr(operator_policies, "ABBREVIATIONS", {})
     original = build_policy()
     assert len(compacted["Statement"]) < len(original["Statement"])
     assert list_permissions(compacted) == list_permissions(original)
+
+
+SAM_STACK = f"arn:aws:cloudformation:eu-west-1:{ACCOUNT}:stack/aws-sam-cli-managed-default/1"
+SAM_BUCKET = "arn:aws:s3:::aws-sam-cli-managed-default-samclisourcebucket-a1b2c3d4e5f6"
+
+
+def build_statements(policy: str, prefix: str = "etcd") -> list[Statement]:
+    """Return the statements of an operator's policy. An empty prefix stands for the whole-account role."""
+    if not prefix:
+        return list(build_shared_role_policy(policy, "etcd")["Statement"])
+    return list(build_prefix_role_policy(policy, RoleReach(prefix, ACCOUNT))["Statement"])
+
+
+@pytest.mark.parametrize("policy", ["deploy", "on-call"])
+@pytest.mark.parametrize("prefix", ["", "etcd"])
+def test_sam_can_verify_its_stack_and_upload_to_its_bucket(policy: str, prefix: str) -> None:
+    statements = build_statements(policy, prefix)
+
+    for action in ("DescribeStacks", "GetTemplate", "DescribeStackResource"):
+        assert is_allowed(statements, f"cloudformation:{action}", SAM_STACK)
+    for action in ("s3:GetObject", "s3:PutObject"):
+        assert is_allowed(statements, action, f"{SAM_BUCKET}/etcd-dev/0a1b.template")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("policy", GRANTS_BY_POLICY)
+def test_default_prefix_gets_only_its_folders_in_sams_bucket(policy: str) -> None:
+    statements = build_statements(policy)
+
+    def list_allowed(service: str, resource: str) -> set[str]:
+        actions = list_matching_actions(f"{service}:*")
+        return {action for action in actions if is_allowed(statements, action, resource)}
+
+    assert list_allowed("s3", f"{SAM_BUCKET}/etcd/0a1b") == (
+        {"s3:getobject"} if policy == "read-only" else {"s3:getobject", "s3:putobject"}
+    )
+    for path in ("", "/0a1b", "/etcd0a1b", "/billing/0a1b", "/billing/etcd/0a1b", "/my-etcd/0a1b"):
+        assert list_allowed("s3", SAM_BUCKET + path) == set(), path
+    for action in list_allowed("cloudformation", SAM_STACK):
+        assert action.startswith(("cloudformation:describe", "cloudformation:get", "cloudformation:list"))
+
+    assert is_allowed(statements, "s3:ListBucket", SAM_BUCKET, {"s3:prefix": "etcd/0a1b"})
+    assert not is_allowed(statements, "s3:ListBucket", SAM_BUCKET, {"s3:prefix": "billing/"})
+
+
+@pytest.mark.parametrize("policy", GRANTS_BY_POLICY)
+def test_other_prefix_gets_nothing_of_sam(policy: str) -> None:
+    assert "aws-sam-cli-managed" not in json.dumps(build_statements(policy, "orders"))
+
+
+def test_on_call_policy_of_the_default_prefix_fits_with_two_entries_in_each_list() -> None:
+    named = dict.fromkeys(LIST_PARAMETERS, ("first-entry", "second-one"))
+    assert fits_into_managed_policy(build_prefix_role_policy("on-call", RoleReach("etcd", ACCOUNT, named)))

@@ -8,7 +8,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from etcd_resize_cli.cloud.iam.role_prefixes import MAX_PREFIX_LENGTH, ROLE_STACK_NAME, RoleReach
+from etcd_resize_cli.cloud.iam.role_prefixes import (
+    DEFAULT_PREFIX,
+    MAX_PREFIX_LENGTH,
+    ROLE_STACK_NAME,
+    RoleReach,
+)
 from etcd_resize_cli.cloud.iam.roles import PREFIX_TAG, format_role_name
 from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
 from etcd_resize_cli.cloud.session import permissions
@@ -27,6 +32,29 @@ IMPORT_DENIAL: Statement = {
     "Condition": {"ForAnyValue:StringLike": {"cloudformation:ImportResourceTypes": "*"}},
 }
 """An imported hosted zone would be at the service role's mercy, because IAM cannot tell the zones apart."""
+ABBREVIATIONS = {
+    "cloudformation:*ChangeSet": ("Create", "Delete", "Describe", "Execute"),
+    "cloudformation:Describe*Events": ("", "Stack"),
+    "ec2:AuthorizeSecurityGroup*": ("Egress", "Ingress"),
+    "ec2:DescribeInstanceType*": ("Offerings", "s"),
+}
+"""The patterns that match only actions of the on-call policy, each with the texts for which its wildcard stands."""
+SAM_FOLDERS = f"{permissions.SAM_BUCKET}/{DEFAULT_PREFIX}*/*"
+"""The folders of the default prefix in sam's own bucket. The roles of other prefixes cannot read that bucket."""
+SAM_FOLDER_STATEMENTS: list[Statement] = [
+    {
+        "Effect": "Allow",
+        "Action": ["s3:ListBucket"],
+        "Resource": [permissions.SAM_BUCKET],
+        "Condition": {"StringLike": {"s3:prefix": f"{DEFAULT_PREFIX}*/*"}},
+    },
+    # The wildcard in the bucket's name also matches a parent folder, as in billing/etcd/.
+    {
+        "Effect": "Deny",
+        "Action": ["s3:GetObject", "s3:PutObject"],
+        "Resource": [f"{permissions.SAM_BUCKET}/*/{DEFAULT_PREFIX}*/*"],
+    },
+]
 
 
 def build_shared_role_policy(name: str, stack: str) -> dict[str, Any]:
@@ -37,24 +65,26 @@ def build_shared_role_policy(name: str, stack: str) -> dict[str, Any]:
 
 def _deny_changes_of_role_stacks(statements: list[Statement], prefix: str) -> list[Statement]:
     """Return the denial that protects the service roles' stacks, if the prefix matches them, as ``etcd`` does."""
-    changes = [
-        action
+    changes = {
+        f"{verb[0]}*"
         for statement in statements
         for action in statement["Action"]
-        if re.match(r"cloudformation:(?!Describe|Get|List)", action)
-    ]
+        if (verb := re.match(r"cloudformation:(?!Describe|Get|List)[A-Z][a-z]+", action))
+    }
     if not (changes and ROLE_STACK_NAME.startswith(prefix)):
         return []
 
     stacks = [f"arn:*:cloudformation:*:*:stack/{ROLE_STACK_NAME}*"]
-    return [{"Effect": "Deny", "Action": changes, "Resource": stacks}]
+    return [{"Effect": "Deny", "Action": sorted(changes), "Resource": stacks}]
 
 
 def build_prefix_role_policy(name: str, reach: RoleReach) -> dict[str, Any]:
     """Return an operator's policy for the stacks that use the service role of a prefix."""
-    statements = _merge_grants(
-        (_confine_grant(grant, reach) for grant in GRANTS_BY_POLICY[name]), reach.prefix
-    )
+    grants = [_confine_grant(grant, reach) for grant in GRANTS_BY_POLICY[name]]
+    statements = _merge_grants(grants, reach.prefix)
+
+    if reach.prefix == DEFAULT_PREFIX:
+        statements += SAM_FOLDER_STATEMENTS
     if name != READ_ONLY_POLICY:
         statements += _deny_changes_of_role_stacks(statements, reach.prefix)
         statements += [*_merge_grants(_grant_named_resources(reach), reach.prefix), IMPORT_DENIAL]
@@ -70,6 +100,7 @@ def _build_document(name: str, statements: list[Statement]) -> dict[str, Any]:
     """Return a policy document. Only the on-call policy is compacted, because that makes a policy harder to read."""
     if name == ON_CALL_POLICY:
         statements = _combine_statements_across_services(statements)
+        statements = [_abbreviate_actions(statement) for statement in statements]
     return {"Version": "2012-10-17", "Statement": statements}
 
 
@@ -96,6 +127,16 @@ def _combine_statements_across_services(statements: list[Statement]) -> list[Sta
     return [*combined, *separate]
 
 
+def _abbreviate_actions(statement: Statement) -> Statement:
+    """Replace each group of actions in ``ABBREVIATIONS`` with its pattern, if the statement has all of them."""
+    actions = statement["Action"]
+    for pattern, names in ABBREVIATIONS.items():
+        group = {pattern.replace("*", name) for name in names}
+        if group.issubset(actions):
+            actions = sorted({pattern, *actions} - group)
+    return statement | {"Action": actions}
+
+
 def _list_services(statement: Statement) -> set[str]:
     return {action.partition(":")[0] for action in statement["Action"]}
 
@@ -103,9 +144,13 @@ def _list_services(statement: Statement) -> set[str]:
 def _confine_grant(grant: Grant, reach: RoleReach) -> Grant:
     """Replace the resources that all stacks share with those of the prefix, and add the prefix's conditions."""
     uploads = f"arn:*:s3:::{format_upload_bucket_name(reach.account_id, '*', reach.prefix)}"
+    uses_sam_bucket = reach.prefix == DEFAULT_PREFIX
+    verifies_sam_stack = uses_sam_bucket and grant is permissions.VERIFICATION_OF_SAM_STACK
+
     replacements = {
-        permissions.SAM_STACK: "",
+        permissions.SAM_STACK: permissions.SAM_STACK if verifies_sam_stack else "",
         permissions.SAM_BUCKET: "",
+        permissions.SAM_FILES: SAM_FOLDERS if uses_sam_bucket else "",
         permissions.SERVICE_ROLE: f"arn:*:iam::*:role/{format_role_name(reach.prefix)}",
         **dict.fromkeys(permissions.LAYERS, f"arn:*:lambda:*:*:layer:{reach.prefix}*"),
         # Whoever may invoke the provider function controls the cluster, so one pattern saves room and loses nothing.

@@ -27,6 +27,7 @@ _FOR_OBJECTS_OF_STACKS: Mapping[str, Mapping[str, str | list[str]]] = {
 }
 """The condition that limits the use of KMS keys to the stacks' buckets, and to their folders in a bucket for copies."""
 SAM_BUCKET = "arn:*:s3:::aws-sam-cli-managed-default-*"
+SAM_FILES = f"{SAM_BUCKET}/*"
 UPLOAD_BUCKET = "arn:*:s3:::etcd-resize-????????????-*"
 UPLOADED_FILES = (f"{UPLOAD_BUCKET}.yaml", f"{UPLOAD_BUCKET}.zip")
 """The suffixes exclude the data of a stack whose own bucket happens to match the pattern."""
@@ -46,6 +47,13 @@ class Grant:
     resources: tuple[str, ...] = ("*",)
     condition: Mapping[str, Mapping[str, str | list[str]]] = field(default_factory=dict)
 
+
+VERIFICATION_OF_SAM_STACK = Grant(
+    "let sam verify its bucket",
+    "cloudformation:DescribeStackResource cloudformation:GetTemplate",
+    (_STACK, SAM_STACK),
+)
+"""From version 1.175, sam reads its own stack before each upload. ``_STACK`` lets both actions share a statement."""
 
 _READ_ONLY_GRANTS = (
     Grant(
@@ -98,11 +106,12 @@ _READ_ONLY_GRANTS = (
         (f"arn:*:lambda:*:*:function:{STACK_NAMES}", *LAYERS),
     ),
     Grant("check the uploaded templates and code", "s3:ListBucket", (UPLOAD_BUCKET, SAM_BUCKET)),
-    Grant("check the uploaded templates and code", "s3:GetObject", (*UPLOADED_FILES, SAM_BUCKET)),
+    Grant("check the uploaded templates and code", "s3:GetObject", (*UPLOADED_FILES, SAM_FILES)),
     Grant("list the stack's bucket", "s3:ListBucket s3:ListBucketVersions", (_BUCKET,)),
     Grant("read the functions' logs", "logs:FilterLogEvents", (_LOG_GROUP,)),
 )
 _DEPLOY_GRANTS = (
+    VERIFICATION_OF_SAM_STACK,
     Grant(
         "create, update or delete the stack",
         "cloudformation:CancelUpdateStack cloudformation:CreateChangeSet cloudformation:CreateStack"
@@ -112,7 +121,8 @@ _DEPLOY_GRANTS = (
         (_STACK, SAM_STACK, _SAM_TRANSFORM),
     ),
     Grant("pass the service role to CloudFormation", "iam:PassRole", (SERVICE_ROLE,)),
-    Grant("upload the templates and the code", "s3:CreateBucket s3:PutObject", (UPLOAD_BUCKET, SAM_BUCKET)),
+    Grant("upload the templates and the code", "s3:CreateBucket", (UPLOAD_BUCKET, SAM_BUCKET)),
+    Grant("upload the templates and the code", "s3:PutObject", (UPLOAD_BUCKET, SAM_FILES)),
     Grant(
         "let sam set up its bucket",
         "s3:Get* s3:PutBucket* s3:PutEncryptionConfiguration s3:TagResource",

@@ -49,7 +49,7 @@ def create_failing_account(code: str, metadata: dict[str, Any]) -> Account:
         resources={"Provider": ResourceRecord(FUNCTION_TYPE, PROVIDER.physical_id, "UPDATE_FAILED")},
         template={"Resources": {"Provider": definition}, "Metadata": metadata},
     )
-    account.responses = dict.fromkeys(("get_function_configuration", "head_object"), build_error(code))
+    account.responses = dict.fromkeys(("get_function_configuration", "list_objects_v2"), build_error(code))
     return account.connect()
 
 
