@@ -15,6 +15,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     require_project_stack,
 )
 from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.iam.role_prefixes import DEFAULT_PREFIX
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session.account import Account
@@ -27,12 +28,16 @@ from etcd_resize_cli.deployment.parameters import check_allowed_values
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import values, writer
-from etcd_resize_cli.samconfig.files import OVERRIDES_KEY
+from etcd_resize_cli.samconfig.files import BUCKET_KEY, OVERRIDES_KEY, Environment
 
 STACK_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,51}")
 """The names of new stacks. Lambda allows 64 characters for a function's name, which is the stack's with a suffix."""
 RECOMMENDED_PARAMETERS = {"RestartMembers": "on"}
 """The values for new stacks that cannot be the template's defaults, because those also apply to existing stacks."""
+DEFAULT_ROLE_BUCKET_PATTERN = re.compile(uploads.format_upload_bucket_name(r"\d{12}", ".+", DEFAULT_PREFIX))
+"""The upload buckets of the default role, which release 0.20 has saved as ``s3_bucket``."""
+DEFAULT_ROLE_FOLDER_PATTERN = re.compile(rf"{DEFAULT_PREFIX}(?!.*/{DEFAULT_PREFIX}).*")
+"""The values of ``s3_prefix`` under which the default role may read sam's own bucket."""
 
 
 class PrefixRequired(CommandError):
@@ -53,6 +58,8 @@ class ChosenSettings:
     """The stack, or None if it has never been created successfully."""
     has_failed_creation: bool = False
     """Whether a stack of this name must be deleted before sam can create it."""
+    has_default_role: bool = False
+    """Whether the stack uses the default role, which may read only its own folders in sam's bucket."""
 
 
 def choose_settings(
@@ -64,7 +71,7 @@ def choose_settings(
     *,
     has_list: bool,
 ) -> ChosenSettings:
-    """Return the settings of a stack's environment. Create the upload bucket of a prefix if it does not exist.
+    """Return the settings of a stack's environment. Create the upload bucket of a custom prefix if it is missing.
 
     ``chosen`` holds the parameters that the user has set already. Their size and network replace the defaults.
     ``has_list`` says whether the environment has ``parameter_overrides``, which then need no recommended value.
@@ -87,7 +94,8 @@ def choose_settings(
     options = stack.options if stack else {}
     vpc = chosen.get("VpcId", "")
     tag_items = writer.format_tags({**parse_tags(options), **tags})
-    role_arn, role_parameters = _choose_role(account, name, stack, echo)
+    role = roles.find_role_for_stack(account, name, stack)
+    role_arn, role_parameters = _choose_role(account, name, stack, role, echo)
     if problem := _describe_invalid_values(chosen):
         echo(f"Warning: sam deploy will fail until you correct {OVERRIDES_KEY}: {problem}")
 
@@ -111,15 +119,18 @@ def choose_settings(
             parameters |= RECOMMENDED_PARAMETERS
         prefix = role_parameters.get(roles.PREFIX_PARAMETER, "")
 
+    # sam delete removes files from a bucket that the environment names, even if other stacks need them. It removes
+    # none from sam's own bucket, but a role with a custom prefix cannot read that one.
+    has_default_role = bool(role and role.arn == role_arn and prefix == DEFAULT_PREFIX)
+    needs_own_bucket = bool(prefix) and not has_default_role
+
     settings: writer.Settings = {
         "stack_name": name,
         "region": account.region,
         "role_arn": role_arn,
         "capabilities": " ".join(STACK_CAPABILITIES),
-        # A role with a prefix cannot read the bucket that sam shares between all stacks.
-        "resolve_s3": not prefix,
-        "s3_bucket": uploads.ensure_upload_bucket(account, echo, prefix) if prefix else "",
-        # sam delete removes the stack's files from a bucket that is named here, so no other stack may use them.
+        "resolve_s3": not needs_own_bucket,
+        BUCKET_KEY: uploads.ensure_upload_bucket(account, echo, prefix) if needs_own_bucket else "",
         "s3_prefix": name if prefix else "",
         "fail_on_empty_changeset": False,
         "tags": tag_items,
@@ -127,7 +138,31 @@ def choose_settings(
         OVERRIDES_KEY: values.format_overrides(parameters),
     }
     present = {key: value for key, value in settings.items() if value not in ("", [])}
-    return ChosenSettings(present, stack, has_failed_creation)
+    return ChosenSettings(present, stack, has_failed_creation, has_default_role)
+
+
+def select_changes(environment: Environment | None, choice: ChosenSettings) -> writer.Settings:
+    """Return the settings that the environment lacks, and those that move the default role's uploads to sam's bucket.
+
+    A bucket of the user's own is kept. An empty ``s3_bucket`` in the result means that the setting is removed.
+    """
+    changes = dict(writer.select_changes(environment, choice.settings))
+    if not (environment and choice.has_default_role):
+        return changes
+
+    if names_default_role_bucket(environment):
+        changes |= {"resolve_s3": True, BUCKET_KEY: ""}
+    elif environment.get_text(BUCKET_KEY):
+        return changes
+
+    if not DEFAULT_ROLE_FOLDER_PATTERN.fullmatch(environment.get_text("s3_prefix")):
+        changes["s3_prefix"] = choice.settings["s3_prefix"]
+    return changes
+
+
+def names_default_role_bucket(environment: Environment) -> bool:
+    """Return whether the environment's ``s3_bucket`` is an upload bucket of the default role."""
+    return bool(DEFAULT_ROLE_BUCKET_PATTERN.fullmatch(str(environment.get_setting(BUCKET_KEY))))
 
 
 def _describe_invalid_values(chosen: Mapping[str, str]) -> str:
@@ -157,13 +192,17 @@ def _find_deployed_stack(account: Account, name: str, echo: Callable[[str], None
 
 
 def _choose_role(
-    account: Account, name: str, stack: Stack | None, echo: Callable[[str], None]
+    account: Account,
+    name: str,
+    stack: Stack | None,
+    role: roles.ServiceRole | None,
+    echo: Callable[[str], None],
 ) -> tuple[str, Mapping[str, str]]:
     """Return the ARN of the stack's service role, and the parameters that this role requires of a new stack.
 
-    The ARN is empty for an existing stack that cannot use a role yet.
+    ``role`` is the service role that is responsible for the stack. The ARN is empty for an existing stack that cannot
+    use a role yet.
     """
-    role = roles.find_role_for_stack(account, name, stack)
     choice = service_roles.choose_service_role(role, "", stack, {})
     arn = choice.role or (stack.options.get("RoleARN", "") if stack else "")
     is_outdated = role and role.arn == arn and role.revision < service_roles.get_minimum_role_revision()
@@ -172,7 +211,8 @@ def _choose_role(
         raise _build_missing_role_error(account, name)
     if is_outdated:
         raise CommandError(
-            f"the environment needs the service role of this release: run {roles.ROLE_COMMAND}"
+            "the environment needs the service role and the operators' policies of this release. To update the role"
+            f" first, run {roles.ROLE_COMMAND}"
         )
 
     if choice.remark:

@@ -27,6 +27,7 @@ SECTIONS = ("global", "deploy")
 """The sections that ``sam deploy`` reads. A setting of the second replaces that of the first as a whole."""
 OVERRIDES_KEY = "parameter_overrides"
 TAGS_KEY = "tags"
+BUCKET_KEY = "s3_bucket"
 MAX_YAML_NODES = 30_000
 """How many names and values a YAML file can have once its aliases are expanded."""
 MAX_INCLUSIONS = 100

@@ -174,8 +174,9 @@ def _describe_unsafe_settings(options: GlobalOptions, stack: str, region: str) -
                     f"Warning: {environment.describe_location(OVERRIDES_KEY)} pins {AUTOMATIC_REPLACEMENT_PARAMETER},"
                     " which the stack changes by itself. sam deploy --guided saves every parameter there, by default"
                     " with the template's value. Remove all but ClusterSize and those that you have chosen."
-                    " Parameters such as SnapshotRetentionDays may already have been reset: check them with"
-                    " etcd-resize status --parameters, and deploy your values again before S3 expires older snapshots."
+                    " If it has updated an existing stack, parameters such as SnapshotRetentionDays may already have"
+                    " been reset: check them with etcd-resize status --parameters, and deploy your values again before"
+                    " S3 expires older snapshots."
                 )
 
 

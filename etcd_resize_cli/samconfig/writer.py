@@ -21,7 +21,13 @@ from tomlkit.items import Array, Item, Table
 from etcd_resize.model.formats.text import decode_text, format_command
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import toml_text, values
-from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, SECTIONS, Environment, resolve_overrides
+from etcd_resize_cli.samconfig.files import (
+    OVERRIDES_KEY,
+    SECTIONS,
+    Environment,
+    find_default_file,
+    resolve_overrides,
+)
 
 Settings = Mapping[str, str | bool | list[str]]
 
@@ -88,16 +94,20 @@ def has_setting(environment: Environment | None, key: str) -> bool:
 
 
 def select_changes(environment: Environment | None, settings: Settings) -> Settings:
-    """Return the settings that the environment lacks, and ``resolve_s3`` if a new bucket requires turning it off."""
+    """Return the settings that the environment lacks, and ``resolve_s3`` if a bucket requires turning it off."""
     present = _merge_sections(environment)
     changes = {key: value for key, value in settings.items() if key not in present}
-    # sam rejects an environment that has both a bucket and resolve_s3.
-    if present.get("s3_bucket"):
-        changes.pop("resolve_s3", None)
-    elif "s3_bucket" in changes and present.get("resolve_s3"):
+    if not (present.get("s3_bucket") or "s3_bucket" in changes):
+        return changes
+
+    # sam rejects an environment that has both a bucket and resolve_s3, although sam deploy --guided saves both.
+    if present.get("resolve_s3"):
         changes["resolve_s3"] = False
+    elif present.get("s3_bucket"):
+        changes.pop("resolve_s3", None)
+
     # The user's own bucket needs a folder for each stack, too.
-    if (present.get("s3_bucket") or "s3_bucket" in changes) and not present.get("s3_prefix"):
+    if not present.get("s3_prefix"):
         changes["s3_prefix"] = settings["stack_name"]
     return changes
 
@@ -115,10 +125,9 @@ def describe_shared_uploads(saved: Environment, environments: Iterable[Environme
             continue
 
         if not other.get("s3_prefix"):
-            command = format_command("etcd-resize", "samconfig", "--save", "--config-env", environment.name)
             yield (
                 f"Warning: the environment {environment.name} has no s3_prefix, so sam delete would delete files that"
-                f" other stacks need. Run {command}"
+                f" other stacks need. Run {format_save_command(environment)}"
             )
         elif _shares_upload_folder(own, other):
             yield (
@@ -126,6 +135,21 @@ def describe_shared_uploads(saved: Environment, environments: Iterable[Environme
                 " one stack would delete the templates and the code of the other. Set each s3_prefix to the name of"
                 " its stack, and deploy both with sam"
             )
+
+
+def format_save_command(environment: Environment) -> str:
+    """Return the command that completes an environment.
+
+    It repeats the environment's target, because advised commands otherwise get the target of the current command.
+    """
+    words = ["etcd-resize", "samconfig", "--save", "--config-env", environment.name]
+    if environment.file != find_default_file():
+        words += ["--config-file", str(environment.file)]
+
+    for option, key in zip(("--stack", "--region", "--profile"), GLOBAL_KEYS, strict=True):
+        if value := environment.get_setting(key):
+            words += [option, str(value)]
+    return format_command(*words)
 
 
 def _shares_upload_folder(first: Mapping[str, object], second: Mapping[str, object]) -> bool:
@@ -157,16 +181,22 @@ def describe_kept_settings(environment: Environment, settings: Settings) -> Iter
 
 
 def group_by_section(settings: Settings) -> dict[str, Settings]:
-    """Return the settings by the section in which they are saved, without empty sections."""
+    """Return the settings by the section in which they are saved, without removed settings and empty sections."""
+    saved = {key: value for key, value in settings.items() if key not in list_removed_keys(settings)}
     sections: dict[str, Settings] = {
-        "global": {key: value for key, value in settings.items() if key in GLOBAL_KEYS},
-        "deploy": {key: value for key, value in settings.items() if key not in GLOBAL_KEYS},
+        "global": {key: value for key, value in saved.items() if key in GLOBAL_KEYS},
+        "deploy": {key: value for key, value in saved.items() if key not in GLOBAL_KEYS},
     }
     return {section: content for section, content in sections.items() if content}
 
 
+def list_removed_keys(changes: Settings) -> list[str]:
+    """Return the keys of the settings that these changes remove."""
+    return [key for key, value in changes.items() if value == ""]
+
+
 def save_settings(file: Path, name: str, changes: Settings) -> None:
-    """Write settings into an environment of a TOML file, which need not exist.
+    """Write settings into an environment of a TOML file, which need not exist. An empty string removes a setting.
 
     The file is replaced atomically. Raise CommandError, and leave it unchanged, if its layout cannot be preserved.
     """
@@ -174,6 +204,8 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
     def add_settings(text: str) -> str:
         if OVERRIDES_KEY in changes:
             text = _remove_placeholder(text, name)
+        for key in list_removed_keys(changes):
+            text = _remove_setting(text, name, key)
         for section, settings in group_by_section(changes).items():
             text = _add_settings(text, name, section, settings)
         return text
@@ -272,6 +304,21 @@ def _remove_placeholder(text: str, name: str) -> str:
     if headers and headers[-1] == f"[{name}.deploy.parameters]":
         return before + after
     return text
+
+
+def _remove_setting(text: str, name: str, key: str) -> str:
+    """Return a TOML document without a setting of one environment. Raise ValueError if any other value would change."""
+    document: Any = tomlkit.parse(text)
+    expected = tomllib.loads(text)
+    for section in SECTIONS:
+        if key in expected[name].get(section, {}).get("parameters", {}):
+            del expected[name][section]["parameters"][key]
+            del document[name][section]["parameters"][key]
+
+    result = tomlkit.dumps(document)
+    if tomllib.loads(result) != expected:
+        raise ValueError(f"the environment {name} has a layout from which {key} cannot be removed")
+    return result
 
 
 def _format_pairs(pairs: Mapping[str, str]) -> list[str]:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import argparse
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.iam.role_prefixes import DEFAULT_PREFIX
+from etcd_resize_cli.cloud.iam.roles import format_role_command
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
@@ -17,7 +20,7 @@ from etcd_resize_cli.deployment.unknown_parameters import describe_unknown_param
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
 from etcd_resize_cli.samconfig import selection, writer
-from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment, read_environments
+from etcd_resize_cli.samconfig.files import BUCKET_KEY, OVERRIDES_KEY, Environment, read_environments
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_tag_option, add_vpc_argument
@@ -63,19 +66,19 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         raise CommandError("\n  ".join((f"{error}. Choose such a name, for example:", *commands))) from error
 
     _warn_of_unknown_parameters(options, choice.stack)
-    settings = choice.settings
     if options.profile:
-        settings = {"profile": options.profile, **settings}
+        choice = replace(choice, settings={"profile": options.profile, **choice.settings})
 
     if not arguments.save:
-        print_text(writer.render_environment(file, environment_name, settings), end="")
+        print_text(writer.render_environment(file, environment_name, choice.settings), end="")
         return 0
 
-    changes = writer.select_changes(environment, settings)
-    is_incomplete = _save_missing_settings(file, environment_name, environment, settings, changes)
-    _warn_of_earlier_uploads(choice.stack, changes)
+    changes = sam_environment.select_changes(environment, choice)
+    is_incomplete = _save_missing_settings(file, environment_name, environment, choice.settings, changes)
 
     saved = read_environments(file)[environment_name]
+    _report_upload_settings(saved, choice, changes)
+
     parameters = StackParameters(_read_chosen_parameters(saved, ""))
 
     if OVERRIDES_KEY in changes and not choice.stack:
@@ -142,12 +145,46 @@ def _warn_of_unknown_parameters(options: GlobalOptions, stack: Stack | None) -> 
                 print_to_stderr(warning)
 
 
+def _report_upload_settings(
+    saved: Environment, choice: sam_environment.ChosenSettings, changes: writer.Settings
+) -> None:
+    """Say what a move to sam's own bucket requires, and where ``sam delete`` can still delete shared files."""
+    if BUCKET_KEY in writer.list_removed_keys(changes):
+        print_text(f"\n{_describe_move_to_bucket_of_sam()}")
+
+    if saved.get_setting(BUCKET_KEY):
+        _warn_of_earlier_uploads(choice.stack, changes)
+    elif choice.has_default_role:
+        _warn_of_environments_to_move(saved.file)
+
+
 def _warn_of_earlier_uploads(stack: Stack | None, changes: writer.Settings) -> None:
     """Print a warning if an existing stack gets its own folder only now, because its present files may be shared."""
     if stack and "s3_prefix" in changes:
         print_to_stderr(
             f"Warning: until sam has deployed {stack.name} with these settings, sam delete can delete files that"
             " other stacks need. Use etcd-resize delete instead"
+        )
+
+
+def _describe_move_to_bucket_of_sam() -> str:
+    """Say why the environment has lost its bucket, and what the next deployment needs."""
+    role_command = format_role_command(DEFAULT_PREFIX)
+    return (
+        f"Removed {BUCKET_KEY}. sam now uploads to its own bucket, from which sam delete removes no files. Keep the"
+        " old bucket, because stacks still use it.\n"
+        "The role is up to date. Before an operator or a pipeline deploys this file, update their policies:\n"
+        f"  {role_command} --policy deploy\n"
+        "If sam has no bucket in this region yet, an administrator must run the first sam deploy, which creates it."
+    )
+
+
+def _warn_of_environments_to_move(file: Path) -> None:
+    """Print a warning for each environment of the file that still names an upload bucket of the default role."""
+    for environment in filter(sam_environment.names_default_role_bucket, read_environments(file).values()):
+        print_to_stderr(
+            f"Warning: the environment {environment.name} still has {BUCKET_KEY}, so sam delete can delete files that"
+            f" other stacks need. Run {writer.format_save_command(environment)}"
         )
 
 

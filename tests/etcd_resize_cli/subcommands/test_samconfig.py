@@ -34,6 +34,10 @@ from tests.support.checkout.sam_settings import read_with_sam
 SHIPPED = (ROOT / "samconfig.toml").read_text(encoding="utf-8")
 ROLE = ServiceRole("arn:role", "arn:boundary", service_roles.get_minimum_role_revision(), "arn:roles")
 PREFIX_ROLE = replace(ROLE, prefix="orders")
+DEFAULT_ROLE = replace(ROLE, prefix="etcd")
+DEFAULT_ROLE_BUCKET = "etcd-etcd-resize-123456789012-eu-west-1"
+UPLOAD_SETTINGS_OF_0_20 = f'resolve_s3 = false\ns3_bucket = "{DEFAULT_ROLE_BUCKET}"\ns3_prefix = "etcd"'
+SAM_BUCKET_SETTINGS = {"resolve_s3": True, "s3_prefix": "etcd"}
 TAGS = {"team": "data bases", "cost center": "42", "empty": ""}
 STACK = Stack(
     "etcd",
@@ -153,7 +157,7 @@ def run_git(*arguments: str) -> None:
     subprocess.run(["git", *identity, *arguments], check=True, capture_output=True)
 
 
-@pytest.mark.parametrize("role", [ROLE, PREFIX_ROLE], ids=["default role", "role with a prefix"])
+@pytest.mark.parametrize("role", [ROLE, DEFAULT_ROLE, PREFIX_ROLE], ids=lambda role: role.name)
 def test_git_merges_the_shipped_file_into_a_saved_file_of_a_release(
     run: Run, file: Path, role: ServiceRole
 ) -> None:
@@ -205,9 +209,22 @@ def test_save_keeps_every_line_and_is_idempotent(run: Run, file: Path, newline: 
         ('s3_bucket = "mine"\ns3_prefix = ""', ROLE, {"s3_bucket": "mine", "s3_prefix": "etcd"}),
         ('s3_bucket = "mine"\ns3_prefix = "a"', PREFIX_ROLE, {"s3_bucket": "mine", "s3_prefix": "a"}),
         ("", ROLE, {"resolve_s3": True}),
+        (
+            'resolve_s3 = true\ns3_bucket = "orders-uploads"\ns3_prefix = "a"',
+            PREFIX_ROLE,
+            {"resolve_s3": False, "s3_bucket": "orders-uploads", "s3_prefix": "a"},
+        ),
+        ("resolve_s3 = true", DEFAULT_ROLE, SAM_BUCKET_SETTINGS),
+        ('resolve_s3 = true\ns3_prefix = "a"', DEFAULT_ROLE, SAM_BUCKET_SETTINGS),
+        ('resolve_s3 = true\ns3_prefix = "etcd/etcd"', DEFAULT_ROLE, SAM_BUCKET_SETTINGS),
+        ('s3_prefix = "etcd-a/b"', DEFAULT_ROLE, {"resolve_s3": True, "s3_prefix": "etcd-a/b"}),
+        ('s3_bucket = "mine"\ns3_prefix = "a"', DEFAULT_ROLE, {"s3_bucket": "mine", "s3_prefix": "a"}),
+        (UPLOAD_SETTINGS_OF_0_20, DEFAULT_ROLE, SAM_BUCKET_SETTINGS),
+        (UPLOAD_SETTINGS_OF_0_20.replace("false", "true"), DEFAULT_ROLE, SAM_BUCKET_SETTINGS),
+        (UPLOAD_SETTINGS_OF_0_20.replace('"etcd"', '"prod"'), DEFAULT_ROLE, SAM_BUCKET_SETTINGS),
     ],
 )
-def test_save_replaces_only_the_shipped_upload_setting(
+def test_save_replaces_only_upload_settings_that_are_unsafe_or_would_fail(
     run: Run, file: Path, upload_setting: str, role: ServiceRole, expected: dict[str, object]
 ) -> None:
     file.write_text(SHIPPED.replace("resolve_s3 = true", upload_setting), encoding="utf-8")
@@ -302,11 +319,80 @@ def test_save_gives_an_old_environment_its_own_folder_and_warns_about_shared_one
     assert [warning in line for line in notes.splitlines()] == ([True] if warning else [])
 
 
-@pytest.mark.parametrize("exists", [False, True])
-def test_save_warns_about_sam_delete_only_if_the_stack_was_deployed_before(run: Run, *, exists: bool) -> None:
-    stack = replace(STACK, parameters={**STACK.parameters, "RolePrefix": "etcd"})
-    status, _, notes = run("--save", stack=stack if exists else None, role=replace(ROLE, prefix="etcd"))
-    assert (status, "sam delete can delete files" in notes) == (0, exists)
+def build_stack(role: ServiceRole) -> Stack:
+    """Return a stack that was created with this role."""
+    parameters = {**STACK.parameters, "RolePrefix": role.prefix}
+    return replace(STACK, parameters=parameters, options={"RoleARN": role.arn})
+
+
+@pytest.mark.parametrize(
+    ("role", "exists", "is_warned"),
+    [(PREFIX_ROLE, False, False), (PREFIX_ROLE, True, True), (DEFAULT_ROLE, True, False)],
+)
+def test_save_warns_about_sam_delete_only_if_an_existing_stack_gets_a_bucket(
+    run: Run, role: ServiceRole, *, exists: bool, is_warned: bool
+) -> None:
+    status, _, notes = run("--save", stack=build_stack(role) if exists else None, role=role)
+    assert (status, "sam delete can delete files" in notes) == (0, is_warned)
+
+
+@pytest.fixture
+def file_of_0_20(file: Path) -> Path:
+    """Return a file with the upload settings that release 0.20 has saved for the stacks etcd and etcd-dev."""
+    production = SHIPPED.removesuffix("\n").rpartition("resolve_s3 = true")
+    development = format_environment(
+        "dev", stack_name="etcd-dev", s3_bucket=DEFAULT_ROLE_BUCKET, s3_prefix="etcd-dev"
+    )
+    file.write_text(f"{production[0]}{UPLOAD_SETTINGS_OF_0_20}{production[2]}\n{development}")
+    return file
+
+
+def test_save_moves_each_environment_of_0_20_to_the_bucket_of_sam(run: Run, file_of_0_20: Path) -> None:
+    """Regression: with s3_bucket, sam delete --stack-name of a trial deleted the code of production."""
+    file = file_of_0_20.rename("other.toml")
+    stack = build_stack(DEFAULT_ROLE)
+
+    _, printed, notes = run("--save", "--config-file", file.name, stack=stack, role=DEFAULT_ROLE)
+
+    assert re.search(r"update their policies:\n  etcd-resize .*role .*--policy deploy", printed)
+    assert "s3_bucket" not in parse_settings(file.read_text())
+    assert "the environment dev still has s3_bucket" in notes
+
+    _, *advised_words = shlex.split(notes.rpartition("Run ")[2])
+    advised_words.remove("samconfig")
+    status, _, notes = run(*advised_words, stack=stack, role=DEFAULT_ROLE)
+
+    assert (status, notes, "s3_bucket" in file.read_text()) == (0, "", False)
+    assert parse_settings(file.read_text(), "dev")["s3_prefix"] == "etcd-dev"
+    assert "lacks no setting" in run(*advised_words, stack=stack, role=DEFAULT_ROLE)[1]
+
+
+def test_save_removes_the_bucket_from_the_global_section_too(run: Run, file_of_0_20: Path) -> None:
+    header = "[default.global.parameters]\n"
+    text = file_of_0_20.read_text().replace(header, f'{header}s3_bucket = "{DEFAULT_ROLE_BUCKET}"\n')
+    file_of_0_20.write_text(text)
+
+    assert run("--save", role=DEFAULT_ROLE)[0] == 0
+    assert "s3_bucket" not in parse_settings(file_of_0_20.read_text())
+
+
+def test_save_keeps_the_file_of_0_20_until_the_role_can_read_the_bucket_of_sam(
+    run: Run, file_of_0_20: Path
+) -> None:
+    before = file_of_0_20.read_text()
+
+    status, _, notes = run("--save", stack=build_stack(DEFAULT_ROLE), role=replace(DEFAULT_ROLE, revision=38))
+
+    assert (status, file_of_0_20.read_text()) == (1, before)
+    assert "the operators' policies" in notes
+    assert "run etcd-resize role" in notes
+
+
+def test_save_keeps_the_bucket_of_a_stack_that_has_a_role_of_its_own(run: Run, file_of_0_20: Path) -> None:
+    stack = replace(build_stack(DEFAULT_ROLE), options={"RoleARN": "arn:own-role"})
+
+    assert run("--save", stack=stack, role=DEFAULT_ROLE)[0] == 0
+    assert parse_settings(file_of_0_20.read_text())["s3_bucket"] == DEFAULT_ROLE_BUCKET
 
 
 @pytest.mark.parametrize(

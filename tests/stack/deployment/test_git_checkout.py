@@ -22,6 +22,7 @@ from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd
+from tests.support.stacks.sam_uploads import list_uploaded_objects
 
 pytestmark = pytest.mark.stack
 
@@ -37,9 +38,11 @@ capabilities = "CAPABILITY_IAM CAPABILITY_AUTO_EXPAND"
 fail_on_empty_changeset = false
 """
 UPLOAD_BUCKET = "etcd-etcd-resize-000000000000-us-east-1"
-"""The bucket for the uploads of the default role's stacks."""
+"""The bucket to which the command uploads the files of the default role's stacks."""
 UP_TO_DATE_MESSAGE = "Stack etcd is up to date"
 ROLLBACK_TIMEOUT_SECONDS = 30
+GUIDED_ANSWER_COUNT = 200
+"""More answers than ``sam deploy --guided`` has questions. It asks for each parameter."""
 
 
 @pytest.fixture
@@ -97,13 +100,15 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     desk.run_and_keep_environment(install_step, {"~/.venvs/etcd-resize": str(tmp_path / "python")})
     desk.run_verbatim([role_command])
     assert desk.run_verbatim(["command -v etcd-resize"]) == f"{tmp_path}/python/bin/etcd-resize\n"
-    desk.use_printed_policy("deploy")  # Only `etcd-resize role` needs an administrator.
     assert "Saved in [default.deploy.parameters]" in desk.run_verbatim([save_command])
     old_line, new_line = (line[1:] for line in resize_diff.splitlines())
     assert old_line in file.read_text(encoding="utf-8").splitlines()
     desk.add_playground_parameters()
     assert_nothing_is_deployed(world, desk, "sam deploy")
 
+    desk.use_printed_policy(
+        "deploy"
+    )  # Only the creation of the role and of sam's bucket needs an administrator.
     assert_output_matches(desk.run_verbatim(create_step), create_output)
     assert (desk.folder / ".tools/uv/bin/uv").exists()
     assert desk.run_commands(["git status --short --untracked-files=no"]) == " M samconfig.toml\n"
@@ -135,7 +140,8 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     assert "If you need no more clusters, run etcd-resize role --delete" in printed
     desk.run_verbatim(["unset AWS_SESSION_TOKEN", delete_role_command])
     assert_only_the_data_remains(world, snapshots_bucket)
-    assert list_buckets(playground) - buckets_before == {UPLOAD_BUCKET, snapshots_bucket}
+    (sam_bucket,) = {path.partition("/")[0] for path in list_uploaded_objects(playground)}
+    assert list_buckets(playground) - buckets_before == {UPLOAD_BUCKET, sam_bucket, snapshots_bucket}
     assert snapshots_bucket.startswith("etcd-snapshots-")
 
 
@@ -238,7 +244,7 @@ def test_sam_delete_spares_the_other_stack_of_a_samconfig_outside_the_clone(
 
 
 @pytest.mark.long
-def test_sam_delete_spares_the_other_stack_whichever_program_has_deployed_last(
+def test_guided_deployment_creates_a_stack_that_survives_sam_delete_of_other_stacks(
     new_account: Playground, tmp_path: Path
 ) -> None:
     (*_, role_command, save_command), *_ = read_command_blocks("README.md")["Create and resize a cluster"]
@@ -248,13 +254,17 @@ def test_sam_delete_spares_the_other_stack_whichever_program_has_deployed_last(
     desk.add_playground_parameters()
     desk.run_verbatim(["sed -i s/ClusterSize=3/ClusterSize=1/ samconfig.toml", "sam build"])
 
-    desk.run_verbatim(["etcd-resize deploy --config-env dev"])
-    files_of_development = list_uploads(new_account)
+    desk.run_verbatim(["sam deploy --guided --config-env dev"], answers="\n" * GUIDED_ANSWER_COUNT)
+    desk.run_verbatim(["sam deploy --config-env dev"])
 
-    for deploy_command in ("etcd-resize deploy --config-env default", "sam deploy"):
-        desk.run_verbatim([deploy_command])
-        assert "Deleting S3 object" in desk.run_verbatim(["sam delete --no-prompts"])
-        assert files_of_development <= list_uploads(new_account), deploy_command
+    for deploy_command, selector in (
+        ("etcd-resize deploy", "--config-env default"),
+        ("sam deploy", "--config-env dev --stack-name etcd-test"),
+    ):
+        desk.run_verbatim([f"{deploy_command} {selector}"])
+        uploads = list_uploads(new_account)
+        desk.run_verbatim([f"sam delete {selector} --no-prompts"])
+        assert list_uploads(new_account) == uploads, deploy_command
 
     desk.run_verbatim(["etcd-resize resize 2 --config-env dev --yes"])
 
@@ -401,7 +411,9 @@ def list_buckets(playground: Playground) -> set[str]:
 
 
 def list_uploads(playground: Playground) -> set[str]:
-    return {item["Key"] for item in playground.client("s3").list_objects_v2(Bucket=UPLOAD_BUCKET)["Contents"]}
+    """Return the files that the command and sam have uploaded."""
+    objects = playground.client("s3").list_objects_v2(Bucket=UPLOAD_BUCKET).get("Contents", [])
+    return {item["Key"] for item in objects} | list_uploaded_objects(playground)
 
 
 def read_tag_names(playground: Playground) -> set[str]:
