@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
@@ -40,6 +40,11 @@ class StackFailure:
     stack: str
     resource: str
     message: str
+    resource_type: str = ""
+    is_creation: bool = False
+    """Whether the resource was being created, so that the next attempt creates another one."""
+    top_stack_id: str = ""
+    """The ID of the stack whose operation has failed. The failure's own stack may be nested in it."""
 
 
 def find_last_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
@@ -130,10 +135,16 @@ def _collect_failures(
             nested_failures = _collect_failures(cloudformation, child_events, since)
 
         own_failure = StackFailure(
-            event["Timestamp"], event["StackName"], event["LogicalResourceId"], extract_error_message(event)
+            event["Timestamp"],
+            event["StackName"],
+            event["LogicalResourceId"],
+            extract_error_message(event),
+            event["ResourceType"],
+            is_creation=event["ResourceStatus"] == "CREATE_FAILED",
         )
         for failure in nested_failures or [own_failure]:
-            by_message.setdefault(REQUEST_ID_PATTERN.sub("", failure.message), failure)
+            message = REQUEST_ID_PATTERN.sub("", failure.message)
+            by_message.setdefault(message, replace(failure, top_stack_id=event["StackId"]))
 
     failures = list(by_message.values())
     return [

@@ -41,10 +41,12 @@ PREFIX_TAG = f"{ROLE_TAG_PREFIX}prefix"
 """The tag of a role that serves only the stacks with one prefix, and of the KMS keys of these stacks."""
 PREFIX_PARAMETER = "RolePrefix"
 """The cluster stack's parameter for the prefix of its service role. It is empty for the whole-account role."""
+OPTIONAL_UPDATE_KIND = "role-update"
+"""The kind of the problem that ``describe_outdated_role`` returns."""
 OUTDATED_ROLE_PROBLEM = Problem(
     "outdated",
-    "the service role and its permissions boundary are older than the stack's release, so a restore, a repair or an"
-    " update can fail for lack of permissions",
+    "the service role and its permissions boundary are outdated for the stack's release, so a restore, a repair or"
+    " an update can fail for lack of permissions",
     f"run {ROLE_COMMAND}",
     ROLE_COMMAND,
 )
@@ -82,6 +84,11 @@ class ServiceRole:
         return RoleReach(self.prefix, self.arn.split(":")[4], self.named_resources)
 
     @property
+    def is_outdated(self) -> bool:
+        """Return whether this release has a newer revision of the role. Existing stacks may work without it."""
+        return self.revision < get_bundled_role_revision()
+
+    @property
     def has_generated_boundary(self) -> bool:
         """Return whether the boundary is the one that is updated together with the role, and not the account's own."""
         return is_generated_boundary(self.boundary, self.prefix)
@@ -89,6 +96,16 @@ class ServiceRole:
     def is_boundary_used_by_stack(self, stack: Stack) -> bool:
         """Return whether the stack's Lambda functions use the permissions boundary of the role's template."""
         return self.has_generated_boundary and stack.parameters.permissions_boundary == self.boundary
+
+
+def describe_outdated_role(role: ServiceRole) -> Problem:
+    """Return the problem of a role that suffices for the existing stacks, although this release has a newer one."""
+    return Problem(
+        OPTIONAL_UPDATE_KIND,
+        f"the service role {role.name} is outdated, so AWS may deny the creation of a stack or of a new resource",
+        f"have an administrator run {ROLE_COMMAND}",
+        ROLE_COMMAND,
+    )
 
 
 def format_role_name(prefix: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from itertools import takewhile
 
 from etcd_resize.aws import paginate
@@ -23,7 +22,7 @@ from etcd_resize_cli.cloud.iam.roles import BOUNDARY_PARAMETER, parse_role_prefi
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy
-from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE
+from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE, Advice
 from etcd_resize_cli.diagnosis.remedies.missing_grants import MissingGrants, find_missing_grants
 
 
@@ -126,6 +125,8 @@ def format_failures(
     table = [advice for advice in AWS_ERROR_ADVICE if not (advice.needs_intact_stack and is_partly_deleted)]
     if stack_status.must_be_deleted or stack_status.is_creation_rolled_back:
         table = [advice.include_deletion_step() for advice in table]
+    if kind.is_foreign:
+        table = [advice.adapt_to_foreign_template() for advice in table]
 
     lines = []
     for failure in failures:
@@ -134,14 +135,17 @@ def format_failures(
             failure.message,
         ]
 
-        entries = table
         if missing and failure in missing.denied_calls:
-            entries = [
-                replace(advice, remedy=missing.remedy) for advice in table if advice.suspects_outdated_role
-            ]
-        if kind.is_foreign:
-            entries = [advice.adapt_to_foreign_template() for advice in entries]
-        if hint := look_up_remedy(failure.message, entries).remedy.strip():
+            lines += _format_way_out_of_denial(missing, failure, kind)
+        elif hint := look_up_remedy(failure.message, table).remedy.strip():
             lines.append(f"What to do: {hint}")
 
     return "\n".join(lines)
+
+
+def _format_way_out_of_denial(missing: MissingGrants, failure: StackFailure, kind: StackKind) -> list[str]:
+    """Return a line with the remedy for a denied call, and one with the grant if there is any."""
+    remedy, grant = missing.advise(failure)
+    if kind.is_foreign:
+        remedy = Advice((), remedy).adapt_to_foreign_template().remedy
+    return [f"What to do: {remedy}", *([f"  {grant}"] if grant else [])]

@@ -58,7 +58,7 @@ def _select_top_findings(verdict: ClusterVerdict) -> list[Finding]:
     """Return the first problem or warning, and the finding that the next command fixes if that is another one.
 
     A missing health report counts as a failure of the diagnosis, unless a command can fix it. The notices
-    about failed zones come first.
+    about failed zones come first, and those about the service role come last.
     """
     error = verdict.situation.report_error
     findings = [
@@ -68,7 +68,10 @@ def _select_top_findings(verdict: ClusterVerdict) -> list[Finding]:
         or (finding.severity > Severity.NOTICE and not (error and finding.text == error.text))
     ]
     fixable = [finding for finding in findings if finding.actions]
-    return list(dict.fromkeys((*_select_zone_notices(verdict), *findings[:1], *fixable[:1])))
+    role_problems = (verdict.situation.outdated_role, verdict.situation.missing_grant)
+    role_texts = {problem.text for problem in role_problems if problem}
+    role_notices = [finding for finding in verdict.findings if finding.text in role_texts]
+    return list(dict.fromkeys((*_select_zone_notices(verdict), *findings[:1], *fixable[:1], *role_notices)))
 
 
 def _select_zone_notices(verdict: ClusterVerdict) -> list[Finding]:

@@ -29,7 +29,7 @@ class Advice:
     is_denial: bool = False
     """Whether AWS has denied a call, which a parameter may avoid."""
     suspects_outdated_role: bool = False
-    """Whether the remedy is to update the service role. missing_grants.py replaces it if the role is up to date."""
+    """Whether the remedy is to update the service role. missing_grants.py replaces it if the role can be read."""
     is_fallback: bool = False
     """Whether the remedy applies only if no other advice matches."""
     applies_at_runtime: bool = False
@@ -53,6 +53,24 @@ _UPLOAD_LINK = "[upload the same release again](../guides/deployment-tools.md#up
 _RENAME_WARNING = (
     "If you have renamed a nested cluster in your template, **restore its logical ID**. With another `Domain`,"
     " CloudFormation would replace the cluster with an empty one."
+)
+TAGGING_ADVICE = Advice(
+    (
+        "Unauthorized tagging operation",
+        "UnauthorizedTaggingOperation",
+        "error performing a tagging operation",
+        "IAM permissions to process tags",
+        "required to add tags",
+    ),
+    f"CloudFormation may not tag this resource, so {_GRANT_LINK}. For a KMS key, it is `kms:TagResource`. The caller"
+    " is the stack's service role, or you if it has none.",
+    is_fallback=True,
+    is_denial=True,
+)
+KEY_LOCKOUT_ADVICE = Advice(
+    ("new key policy will not allow you to update the key policy",),
+    f"KMS requires that the role which creates a key may call `kms:PutKeyPolicy` on it, so {_GRANT_LINK}.",
+    is_denial=True,
 )
 AWS_ERROR_ADVICE = (
     Advice(
@@ -299,7 +317,9 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("InvalidKMSKey", "KMS key provided is in an incorrect state", "Client error on launch"),
         "EC2 cannot encrypt the volume. If your account's default key for EBS is your own KMS key, enable"
-        " it, and let the stack's service role use it. The same holds for the key of an encrypted image.",
+        " it. In its policy, allow the stack's service role `kms:CreateGrant`, `kms:Decrypt`, `kms:DescribeKey`,"
+        " `kms:GenerateDataKeyWithoutPlaintext` and `kms:ReEncrypt*`. The same holds for the key of an encrypted"
+        " image.",
     ),
     Advice(
         ("Unable to fetch parameters",),
@@ -367,16 +387,12 @@ AWS_ERROR_ADVICE = (
         is_fallback=True,
         is_denial=True,
     ),
+    TAGGING_ADVICE,
+    KEY_LOCKOUT_ADVICE,
     Advice(
-        ("Unauthorized tagging operation", "UnauthorizedTaggingOperation"),
-        f"CloudFormation may not tag this resource. If you use the service role, run `etcd-resize role`. If that does"
-        f" not help, {_GRANT_LINK}. For a KMS key, it is `kms:TagResource`.",
-        is_fallback=True,
-        is_denial=True,
-    ),
-    Advice(
-        ("new key policy will not allow you to update the key policy",),
-        f"KMS requires that the role which creates a key may call `kms:PutKeyPolicy` on it, so {_GRANT_LINK}.",
+        ("assumed-role/…kms:…because no resource-based policy allows the kms:",),
+        "The policy of this KMS key does not allow the call, and no grant to a role overrides that."
+        " [Allow the action in the key's policy](../incidents/missing-permission.md#grant-an-action-on-a-key).",
         is_denial=True,
     ),
     Advice(

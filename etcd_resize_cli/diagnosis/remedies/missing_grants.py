@@ -1,13 +1,13 @@
-"""Advise a grant if AWS denies an action to a service role that is up to date.
+"""Advise the way out if AWS denies a call to a service role, or to a function that has the role's boundary.
 
-This happens when AWS begins to need a new permission, or when a user's template has further resources.
+An outdated role needs an update. One that is up to date needs a grant, as when AWS begins to demand a new permission,
+or when a user's template has further resources.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
@@ -15,6 +15,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.errors import MISSING_PERMISSION_PAGE
+from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize_cli.cloud.cloudformation.stack_failures import StackFailure
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, find_stack
 from etcd_resize_cli.cloud.iam import roles
@@ -22,26 +23,23 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.actions import Action, AwsCommand, Subcommand
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
-from etcd_resize_cli.diagnosis.remedies.advice import look_up_advice
+from etcd_resize_cli.diagnosis.remedies.grants import Cause, DeniedCall, Grant, build_grant, parse_denied_call
 
 POLICIES_PARAMETER = "ManagedPolicyArns"
+BROAD_GRANT_WARNING = (
+    "This grant also reaches resources of other workloads, because IAM cannot tell them apart."
+)
 _PURPOSE = "check the service role"
-_DENIAL_PATTERN = re.compile(rf"assumed-role/([\w-]+)/\S+ is {denials.IAM_MESSAGE_PATTERN.pattern}")
-_OTHER_CAUSE_PATTERN = re.compile(r"explicit deny|because no (?!identity-based policy)")
-"""Matches a denial that no grant to the role overrides, such as that of a boundary or of an organization's policy."""
-_READ_PATTERN = re.compile(r":(?:Describe|Get|List)")
-_ARN_BEFORE_NAME = r"arn:[\w-]+:(?:s3:::|(?!s3:)[\w-]+:[\w-]*:\d*:[\w-]+[:/](?:/aws/lambda/)?)"
 
 
 @dataclass(frozen=True)
 class MissingGrants:
-    """The actions that AWS has denied to a service role of the newest revision."""
+    """The calls that AWS has denied to a service role, or to the functions with its boundary."""
 
     role: roles.ServiceRole
     role_stack: Stack | None
-    """The stack that contains the role, or None if it cannot be read."""
-    denied_calls: Mapping[StackFailure, tuple[str, str]]
-    """The action and the resource of each failure."""
+    """The stack that contains the role, or None if it is unknown."""
+    denied_calls: Mapping[StackFailure, DeniedCall]
 
     @property
     def attached_policies(self) -> list[str]:
@@ -56,15 +54,76 @@ class MissingGrants:
         return bool(updated_at and updated_at > max(failure.at for failure in self.denied_calls))
 
     @property
-    def remedy(self) -> str:
-        """Return what the user should do about these denials."""
-        if self.may_be_granted:
-            return "The service role has been updated since this denial, so repeat the change."
+    def role_grants(self) -> list[Grant]:
+        """Return the grants that a policy on the service role can give, in a stable order and without duplicates."""
+        grants = (
+            self.find_grant(failure)
+            for failure, call in self.denied_calls.items()
+            if call.cause == Cause.ROLE and not call.is_from_function
+        )
+        by_text = {str(grant): grant for grant in grants if grant}
+        return [by_text[text] for text in sorted(by_text)]
 
+    @property
+    def policy_document(self) -> str:
+        """Return the managed policy that consists of the ``role_grants``."""
+        statements = [grant.statement for grant in self.role_grants]
+        return json.dumps({"Version": "2012-10-17", "Statement": statements}, separators=(",", ":"))
+
+    @property
+    def policy_arn(self) -> str:
+        """Return the ARN for that policy. The same grants always get the same name."""
+        checksum = hashlib.sha256(self.policy_document.encode()).hexdigest()[:8]
+        return f"{self.role.arn.partition(':role/')[0]}:policy/{self.role.name}-extra-{checksum}"
+
+    def find_grant(self, failure: StackFailure) -> Grant | None:
+        """Return the statement that allows the call of this failure, or None if none is known to help."""
+        stack_name = parse_stack_name(failure.top_stack_id) or failure.stack
+        return build_grant(self.denied_calls[failure], failure, self.role.prefix, stack_name)
+
+    def advise(self, failure: StackFailure) -> tuple[str, Grant | None]:
+        """Return what the user should do about a failure, and the grant to which that text refers, if any."""
+        call = self.denied_calls[failure]
+        if self.role.is_outdated:
+            return f"The service role is outdated. Run {roles.ROLE_COMMAND}, and repeat the change.", None
+        if self.may_be_granted:
+            return "The service role has been updated since this denial, so repeat the change.", None
+        if call.cause == Cause.DENY_STATEMENT:
+            return (
+                "The service role is up to date, and no grant overrides a Deny statement. If the resource belongs to"
+                " this stack, an administrator must take the action out of that statement"
+                f" ({MISSING_PERMISSION_PAGE}#lift-a-deny-statement). Then repeat the change."
+            ), None
+        if self.policy_arn in self.attached_policies and self.find_grant(failure) in self.role_grants:
+            return (
+                "The service role is up to date, and the grant for this call has not helped. Look up the denied call in"
+                f" CloudTrail's event history, which names the action and the policy ({MISSING_PERMISSION_PAGE})."
+            ), None
+
+        grant = self.find_grant(failure)
         sentences = [
-            f"The service role is up to date. An administrator must grant the action ({MISSING_PERMISSION_PAGE}).",
+            "The service role is up to date.",
+            self._describe_grant_step(call, "the statement below" if grant else "a grant of the action"),
+            BROAD_GRANT_WARNING if grant and grant.is_broad else "",
             "Then repeat the change.",
+            *self._list_precautions(call),
         ]
+        return " ".join(filter(None, sentences)), grant
+
+    def _describe_grant_step(self, call: DeniedCall, grant: str) -> str:
+        if call.cause == Cause.BOUNDARY and not (call.is_from_function and self.role.has_generated_boundary):
+            target, section = "your own permissions boundary", ""
+        elif call.is_from_function:
+            target, section = "the function's role and its boundary", "#grant-an-action-to-a-function"
+        else:
+            target, section = "it", "#grant-an-action-to-the-service-role"
+        return f"An administrator must add {grant} to {target} ({MISSING_PERMISSION_PAGE}{section})."
+
+    def _list_precautions(self, call: DeniedCall) -> list[str]:
+        if call.is_from_function or call.cause != Cause.ROLE:
+            return []
+
+        sentences = []
         if self.attached_policies:
             sentences.append(f"{POLICIES_PARAMETER} must keep {','.join(self.attached_policies)}.")
         if self.role.prefix:
@@ -72,94 +131,76 @@ class MissingGrants:
                 f"The role reaches only the stacks that begin with {self.role.prefix}, so first check that RolePrefix"
                 " and PermissionsBoundary have the values that etcd-resize samconfig prints."
             )
-        return " ".join(sentences)
+        return sentences
 
 
 def find_missing_grants(account: Account, failures: Iterable[StackFailure]) -> MissingGrants | None:
-    """Return the denials that only a grant can end, or None if there are none or the role's revision is unknown."""
-    matches = {
-        failure: match
-        for failure in failures
-        if (match := _DENIAL_PATTERN.search(failure.message))
-        and (advice := look_up_advice(failure.message))
-        and advice.suspects_outdated_role
-        and not _OTHER_CAUSE_PATTERN.search(failure.message)
-    }
+    """Return the denials for which a service role is responsible, or None if there are none or the role is unknown."""
+    calls = {failure: call for failure in failures if (call := parse_denied_call(failure))}
 
-    prefixes = {roles.parse_role_prefix(match[1]) for match in matches.values()}
     role = role_stack = None
     with denials.skip_on_error(_PURPOSE):
-        if len(prefixes) == 1 and (prefix := prefixes.pop()) is not None:
-            role = roles.find_service_role(account, prefix)
-    if role is None or role.revision < roles.get_bundled_role_revision():
+        prefixes = {failure: _find_role_prefix(account, failure, call) for failure, call in calls.items()}
+        calls = {failure: call for failure, call in calls.items() if prefixes[failure] is not None}
+        known_prefixes = {prefix for prefix in prefixes.values() if prefix is not None}
+        if len(known_prefixes) == 1:
+            role = roles.find_service_role(account, known_prefixes.pop())
+    if role is None:
         return None
 
     with denials.skip_on_error(_PURPOSE):
         role_stack = find_stack(account.with_region(role.region), role.stack_id)
-    return MissingGrants(
-        role, role_stack, {failure: (match[2], match[3] or "*") for failure, match in matches.items()}
-    )
+    return MissingGrants(role, role_stack, calls)
+
+
+def _find_role_prefix(account: Account, failure: StackFailure, call: DeniedCall) -> str | None:
+    """Return the prefix of the service role that is responsible for a denied call, or None if none of ours is."""
+    if call.caller and not call.is_from_function:
+        return roles.parse_role_prefix(call.caller)
+
+    stack = find_stack(account, failure.top_stack_id) if failure.top_stack_id else None
+    return roles.parse_role_prefix(stack.options.get("RoleARN", "")) if stack else None
 
 
 def build_grant_finding(account: Account, stack: Stack, missing: MissingGrants) -> Finding | None:
-    """Return a finding with the commands that grant the missing actions, or None if no command is known to help."""
+    """Return a finding with the commands that end the denials, or None if no command is known to help."""
+    role = missing.role
+    if role.is_outdated:
+        return Finding.from_problem(roles.describe_outdated_role(role), Severity.WARNING)
+
     actions: tuple[Action, ...] = ()
     with denials.skip_on_error(_PURPOSE):
         actions = () if missing.may_be_granted else _plan_grant_commands(account, stack, missing)
     if not actions:
         return None
-    names = ", ".join(sorted({action for action, _ in missing.denied_calls.values()}))
+
+    names = ", ".join(sorted({action for grant in missing.role_grants for action in grant.actions}))
     return Finding(
         "denied",
-        f"the service role {missing.role.name} is up to date, but AWS has denied it {names}",
+        f"the service role {role.name} is up to date, but AWS has denied it {names}",
         f"an administrator must review and attach a policy that allows this. See {MISSING_PERMISSION_PAGE}",
         actions,
         Severity.WARNING,
     )
 
 
-def choose_grant_resource(action: str, resource: str, prefix: str, stack_name: str) -> str:
-    """Return the resource for a grant, or an empty string if an administrator has to choose it.
-
-    The denied resource itself would not do, because the next attempt creates one with another name. A grant neither
-    changes foreign resources nor lets the role raise its own permissions. With a prefix, it reads no foreign data.
-    """
-    is_read = bool(_READ_PATTERN.search(action))
-    if is_read and not prefix:
-        return "*"
-    if not is_read and action.startswith(("iam:", "sts:")):
-        return ""
-    if own := re.match(_ARN_BEFORE_NAME + re.escape(prefix or f"{stack_name}-"), resource, re.IGNORECASE):
-        return f"{own[0]}*"
-    return "*" if is_read and resource == "*" and ":Get" not in action else ""
-
-
 def _plan_grant_commands(account: Account, stack: Stack, missing: MissingGrants) -> tuple[Action, ...]:
-    """Return the commands that attach one more policy to the role, or none if they could fail or do harm."""
-    role = missing.role
-    grants = {
-        (action, choose_grant_resource(action, resource, role.prefix, stack.name))
-        for action, resource in missing.denied_calls.values()
-    }
-
-    statements = [
-        {"Effect": "Allow", "Action": action, "Resource": resource} for action, resource in sorted(grants)
-    ]
-    document = json.dumps({"Version": "2012-10-17", "Statement": statements}, separators=(",", ":"))
-    name = f"{role.name}-extra-{hashlib.sha256(document.encode()).hexdigest()[:8]}"
-    arn = f"{role.arn.partition(':role/')[0]}:policy/{name}"
-
+    """Return the commands that attach one more policy to the role, or none if they could fail."""
+    role, arn = missing.role, missing.policy_arn
     if (
         missing.role_stack is None
         or arn in missing.attached_policies
-        or not all(resource for _, resource in grants)
+        or not missing.role_grants
         # The command `role` refuses to change a newer role, and selects the role by the stack.
         or role.revision > roles.get_bundled_role_revision()
         or roles.choose_role_prefix(account, stack.name, stack) != role.prefix
     ):
         return ()
 
-    create = AwsCommand(("iam", "create-policy", "--policy-name", name, "--policy-document", document))
+    name = arn.rpartition("/")[2]
+    create = AwsCommand(
+        ("iam", "create-policy", "--policy-name", name, "--policy-document", missing.policy_document)
+    )
     attach = Subcommand(("role", f"{POLICIES_PARAMETER}={','.join([*missing.attached_policies, arn])}"))
     return (attach,) if _does_policy_exist(account, arn) else (create, attach)
 

@@ -105,6 +105,58 @@ def test_page_grants_one_action_to_the_service_role_and_one_to_a_function(
     world.wait_for_healthy_voters(1)
 
 
+def test_why_leads_out_of_denials_by_the_default_role_its_boundary_and_a_deny_statement(
+    world: World, tmp_path: Path
+) -> None:
+    blocks = read_command_blocks("docs/incidents/missing-permission.md")
+    (deploy,), (update_from_clone,) = blocks["Try again"], blocks["Grant an action to a function"]
+    computer, clone = UserComputer(tmp_path / "computer"), OriginRepository(tmp_path / "clone").folder
+    role_template = clone / "prefix-role.yaml"
+
+    def run(*lines: str) -> str:
+        script = "\n".join((f"cd {shlex.quote(str(clone))}", *lines))
+        return computer.run(script, world.playground.aws_variables)
+
+    # These edits stand for an AWS that reads three of the role's statements otherwise than we expect.
+    edit_resource(role_template, "Cluster", "aws:RequestTag/etcd-resize:prefix", "aws:RequestTag/unexpected")
+    edit_resource(role_template, "Boundary", f"{FUNCTION_ACTION},", "")
+    edit_resource(
+        role_template,
+        "Denials",
+        "[ec2:AssociateIamInstanceProfile,",
+        "[ec2:RunInstances, ec2:AssociateIamInstanceProfile,",
+    )
+    computer.add_program(find_aws_cli())
+    run("pip install .", "etcd-resize role", f"! {format_creation_command(world)}")
+
+    remedies = []
+    while world.status != "CREATE_COMPLETE":
+        explanation = run("etcd-resize why")
+        assert "Tls=off" not in explanation
+        if "#grant-an-action-to-a-function" in explanation:
+            remedies.append("boundary")
+            statement = re.findall(rf'(?m)^  ({{.*"{FUNCTION_ACTION}".*}})$', explanation)[0]
+            for template, resource, depth in (
+                (clone / "template.yaml", "NetworkRole", 12),
+                (role_template, "Boundary", 8),
+            ):
+                key = f"\n{' ' * depth}Statement:\n"
+                edit_resource(template, resource, key, f"{key}{' ' * (depth + 2)}- {statement}\n")
+            run(*update_from_clone, f"{deploy[0]} || true")
+        elif "#lift-a-deny-statement" in explanation:
+            remedies.append("deny")
+            edit_resource(role_template, "Denials", "[ec2:RunInstances, ", "[")
+            run(*update_from_clone, f"{deploy[0]} || true")
+        else:
+            remedies.append("grant")
+            assert "kms:TagResource" in explanation
+            run(f"{NEXT_COMMAND_PATTERN.findall(explanation)[-1]} || true")
+        assert len(remedies) == len(set(remedies)), explanation
+
+    assert sorted(remedies) == ["boundary", "deny", "grant"]
+    world.wait_for_healthy_voters(1)
+
+
 @pytest.mark.parametrize("prefix", ["", "orders"], ids=["whole account", "prefix"])
 def test_advice_grants_what_aws_newly_needs_and_keeps_the_attached_policies(
     world: World, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, prefix: str

@@ -34,7 +34,9 @@ WITHOUT_PROTECTION = DenialHint(
     " being stopped or terminated",
 )
 WITHOUT_TLS = DenialHint(
-    r"\bkms:|new key policy",
+    # Only an organization's policy justifies less encryption, because a grant ends any other denial.
+    r"\bkms:(?:CreateKey|Decrypt|EnableKeyRotation|GenerateDataKey|PutKeyPolicy|TagResource)\b"
+    r".*(?:service|resource) control policy",
     "In a new stack, Tls=off needs no KMS key together with SnapshotKeyArn=off, but then the bucket's readers can read"
     " the data, and etcd neither encrypts its connections nor checks certificates, which you cannot change later",
 )

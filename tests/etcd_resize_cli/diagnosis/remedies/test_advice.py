@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, EtcdResizeError
-from etcd_resize.model.aws.denials import build_denial
+from etcd_resize.model.aws.denials import WITHOUT_TLS, build_denial
 from etcd_resize_cli.cloud.cloudformation.events import extract_error_message
 from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.remedies.aws_errors import Advice
@@ -169,7 +169,14 @@ def test_denial_that_sam_sync_causes_is_no_reason_to_extend_the_role(role: str) 
         ),
         ("etcd-resize: cannot download the UserData yet: HTTP Error 403: Forbidden", "s3:GetObject"),
         ("assumed-role/deployer/A is not authorized to perform: route53:CreateHostedZone", "Domain=off"),
-        ("assumed-role/etcd-resize/A is not authorized to perform: kms:CreateKey", "Tls=off"),
+        (
+            "not authorized to perform: kms:CreateKey with an explicit deny in a service control policy",
+            "Tls=off",
+        ),
+        (
+            "assumed-role/etcd/A may not kms:Decrypt because no resource-based policy allows the kms:Decrypt",
+            "key's policy",
+        ),
         (
             "role/etcd-resize-a/AWSCloudFormation may not because no service control policy allows it",
             "no grant",
@@ -180,6 +187,21 @@ def test_each_form_of_a_denial_leads_to_the_page(message: str, expected: str) ->
     remedy = look_up_remedy(message).remedy
     assert expected in remedy
     assert MISSING_PERMISSION_PAGE in remedy
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "assumed-role/etcd-resize/A is not authorized to perform: kms:CreateKey",
+        "is not authorized to perform: kms:TagResource with an explicit deny in an identity-based policy",
+        "is not authorized to perform: kms:GenerateDataKey because no permissions boundary allows it",
+        "The new key policy will not allow you to update the key policy in the future.",
+        "is not authorized to perform: kms:CreateGrant with an explicit deny in a service control policy",
+    ],
+)
+def test_encryption_stays_on_unless_the_organization_forbids_the_key(message: str) -> None:
+    assert "Tls=off" not in look_up_remedy(message).remedy
+    assert "Tls=off" not in build_denial(message, message, [WITHOUT_TLS]).remedy
 
 
 def test_denial_that_a_function_has_translated_gets_no_second_remedy() -> None:
