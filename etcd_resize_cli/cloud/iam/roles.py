@@ -41,8 +41,6 @@ PREFIX_TAG = f"{ROLE_TAG_PREFIX}prefix"
 """The tag of a role that serves only the stacks with one prefix, and of the KMS keys of these stacks."""
 PREFIX_PARAMETER = "RolePrefix"
 """The cluster stack's parameter for the prefix of its service role. It is empty for the whole-account role."""
-OPTIONAL_UPDATE_KIND = "role-update"
-"""The kind of the problem that ``describe_outdated_role`` returns."""
 OUTDATED_ROLE_PROBLEM = Problem(
     "outdated",
     "the service role and its permissions boundary are outdated for the stack's release, so a restore, a repair or"
@@ -101,7 +99,7 @@ class ServiceRole:
 def describe_outdated_role(role: ServiceRole) -> Problem:
     """Return the problem of a role that suffices for the existing stacks, although this release has a newer one."""
     return Problem(
-        OPTIONAL_UPDATE_KIND,
+        "outdated",
         f"the service role {role.name} is outdated, so AWS may deny the creation of a stack or of a new resource",
         f"have an administrator run {ROLE_COMMAND}",
         ROLE_COMMAND,
