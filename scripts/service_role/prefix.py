@@ -36,6 +36,10 @@ NAMED_ONLY_ACTIONS = (
 
 role.yaml.in grants them on other resources, with a condition or for the names in a parameter of the role's stack.
 """
+INSTANCE_DELETION_ACTIONS = ("ec2:DescribeInstanceAttribute", "ec2:TerminateInstances")
+"""The actions that CloudFormation may use to delete an instance, even one that EC2 no longer lists."""
+INSTANCE_EXISTENCE_KEYS = ("ec2:InstanceType", STACK_NAME_KEY)
+"""The condition keys that each prove that EC2 still lists an instance."""
 SHARED_EC2_TYPES = ("network-interface", "security-group", "volume")
 """The types of EC2 resources that may lack their tags while CloudFormation or Lambda creates them."""
 
@@ -83,16 +87,20 @@ def build_foreign_instance_denials(
     """Return the statements that deny the role's actions on every instance that has neither tag of the prefix.
 
     ``list_resource_types`` returns the types of the resources on which IAM checks an action. A new instance has no
-    tags yet, so its launch, and the tags that it gets at its launch, are exempt.
+    tags yet, so its launch, and the tags that it gets at its launch, are exempt. An instance that EC2 no longer lists
+    has no tags either, so its deletion is exempt.
     """
     denied = _select_ec2_actions(actions, ["instance"], list_resource_types)
     instances, is_foreign = [_build_ec2_arn("instance")], {"StringNotLike": OWN_TAG_VALUES}
+    exempt = {"ec2:CreateTags", "ec2:RunInstances", *INSTANCE_DELETION_ACTIONS}
+
+    deletion_denials = [
+        _deny([*INSTANCE_DELETION_ACTIONS], instances, {**is_foreign, "Null": {key: "false"}})
+        for key in INSTANCE_EXISTENCE_KEYS
+    ]
     return [
-        _deny(
-            [action for action in denied if action not in {"ec2:CreateTags", "ec2:RunInstances"}],
-            instances,
-            is_foreign,
-        ),
+        _deny([action for action in denied if action not in exempt], instances, is_foreign),
+        *deletion_denials,
         _deny(["ec2:CreateTags"], instances, {**is_foreign, "Null": {"ec2:CreateAction": "true"}}),
     ]
 

@@ -41,6 +41,9 @@ NAMED = {
 PRINCIPALS = ("role", "functions", *GRANTS_BY_POLICY)
 KEY = f"arn:aws:kms:{HERE}:key/1234abcd-12ab-34cd-56ef-1234567890ab"
 INSTANCE, ZONE = f"arn:aws:ec2:{HERE}:instance/i-1", "arn:aws:route53:::hostedzone/Z1"
+INSTANCE_ATTRIBUTES = {"ec2:InstanceType": "t4g.small", "ec2:AvailabilityZone": "eu-west-1a"}
+EC2_ATTRIBUTES = {**INSTANCE_ATTRIBUTES, "ec2:Vpc": f"arn:aws:ec2:{HERE}:vpc/vpc-1"}
+"""The condition keys that AWS documents for every existing instance, network interface or security group."""
 RECORD_KEY = "route53:ChangeResourceRecordSets"
 FOREIGN_STACKS = ("billing", "etcd", "my-orders")
 OTHER_FOREIGN_ARNS = (
@@ -74,6 +77,8 @@ OTHER_FOREIGN_ARNS = (
         for kind in ("network-interface", "security-group", "volume", "vpc-endpoint")
     ),
 )
+PASSED_TO_SERVICES = ("cloudformation.amazonaws.com", "ec2.amazonaws.com", "lambda.amazonaws.com", None)
+"""The values of iam:PassedToService. A service may also leave that condition key out."""
 CREATIONS = {("ec2:runinstances", "instance"), ("ec2:createsecuritygroup", "security-group")}
 """The actions that IAM checks on a resource of this type only when they create it."""
 UNRESTRICTED_ACTIONS = {
@@ -211,7 +216,7 @@ def find_allowed_on_foreign_resources(principal: str, *, is_tagged: bool) -> dic
         f"{RECORD_KEY}Actions": ["DELETE"],
         f"{RECORD_KEY}RecordTypes": ["A"],
         f"{RECORD_KEY}NormalizedRecordNames": ["orders.internal", "etcd-1.billing.internal"],
-        **(build_tags("billing") if is_tagged else {}),
+        **(build_tags("billing") if is_tagged else EC2_ATTRIBUTES),
     }
     statements, allowed = get_statements(principal), dict[str, set[str]]()
     granted = {action.lower() for statement in statements for action in as_list(statement["Action"])}
@@ -219,14 +224,12 @@ def find_allowed_on_foreign_resources(principal: str, *, is_tagged: bool) -> dic
         for action in list_actions_on(arn):
             if (action, get_resource_type(arn)) in CREATIONS:
                 continue
-            services = ("cloudformation", "ec2", "lambda") if action == "iam:passrole" else ("",)
+            services = PASSED_TO_SERVICES if action == "iam:passrole" else (None,)
             if (
                 action in granted
                 or any(fnmatchcase(action, pattern) for pattern in granted if "*" in pattern)
             ) and any(
-                is_allowed(
-                    statements, action, arn, {**context, "iam:PassedToService": f"{service}.amazonaws.com"}
-                )
+                is_allowed(statements, action, arn, {**context, "iam:PassedToService": service})
                 for service in services
             ):
                 allowed.setdefault(action, set()).add(arn)
@@ -371,7 +374,7 @@ def test_role_creates_a_tagged_key_however_kms_describes_it(
     """Regression: the role could not tag a new key if KMS presented the requested tags as the key's own."""
     context = {"aws:RequestTag/etcd-resize:prefix": "orders", **tags, **aliases}
 
-    for action in ("kms:CreateKey", "kms:TagResource"):
+    for action in ("kms:CreateKey", "kms:PutKeyPolicy", "kms:TagResource"):
         assert is_allowed(get_statements("role"), action, resource, context), action
 
 
@@ -384,6 +387,17 @@ def test_role_tags_no_key_with_an_alias_or_another_prefix() -> None:
         {**request, "kms:ResourceAliases": ["alias/billing"]},
     ):
         assert not is_allowed(statements, "kms:TagResource", KEY, context)
+
+
+@pytest.mark.parametrize("key", [KEY, f"arn:aws:kms:{HERE}:key/mrk-1234abcd"])
+def test_role_can_only_tag_a_foreign_key_even_with_the_tag_of_its_prefix(key: str) -> None:
+    context = {"aws:RequestTag/etcd-resize:prefix": "orders", **build_tags("orders")}
+
+    allowed = {
+        action for action in list_actions_on(key) if is_allowed(get_statements("role"), action, key, context)
+    }
+
+    assert allowed == {"kms:tagresource"}
 
 
 @pytest.mark.parametrize("principal", PRINCIPALS)
@@ -403,6 +417,15 @@ def test_role_tags_an_instance_only_at_its_launch_or_if_it_is_its_own() -> None:
     for key, value in build_tags("orders-prod").items():
         is_proof = key.endswith(("stack-name", "provider"))
         assert is_allowed(statements, "ec2:CreateTags", INSTANCE, {key: value}) == is_proof
+
+
+@pytest.mark.parametrize("action", ["ec2:DescribeInstanceAttribute", "ec2:TerminateInstances"])
+def test_role_leaves_a_foreign_instance_alone_if_any_condition_key_shows_that_it_exists(action: str) -> None:
+    statements = get_statements("role")
+
+    assert is_allowed(statements, action, INSTANCE), "EC2 no longer lists this instance"
+    assert not is_allowed(statements, action, INSTANCE, build_tags("billing"))
+    assert not is_allowed(statements, action, INSTANCE, {"ec2:InstanceType": "t4g.small"})
 
 
 def test_role_cannot_stop_an_instance_through_an_alarm_or_a_rule() -> None:

@@ -169,7 +169,7 @@ def test_role_may_make_reads_that_aws_has_yet_to_add_on_its_own_resources(templa
 def test_role_of_a_prefix_cannot_read_the_user_data_of_other_instances() -> None:
     request = (load_role_statements("prefix-role.yaml"), "ec2:DescribeInstanceAttribute", INSTANCE)
     assert is_allowed(*request, OWN_TAGS)
-    assert not is_allowed(*request)
+    assert not is_allowed(*request, {"ec2:InstanceType": "t4g.small"})
 
 
 @for_both_roles

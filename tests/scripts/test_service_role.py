@@ -243,7 +243,7 @@ def _is_allowed(action: str, resource: str, *, created_by_stack: bool, role: str
         and (created_by_stack or "Null" not in statement.get("Condition", {}))
         for name in ("Cluster", "Functions")
         for statement in _get_policy_statements(name, role)
-        if statement["Effect"] == "Allow"
+        if statement["Effect"] == "Allow" and "Resource" in statement
     )
 
 
@@ -322,8 +322,63 @@ def test_default_role_can_set_up_a_new_key_but_no_key_with_an_alias(action: str)
     assert not is_allowed(statements, action, key, {"kms:ResourceAliases": ["alias/billing"]})
 
 
-def test_prefix_role_is_not_allowed_to_change_the_policy_of_a_key() -> None:
-    assert "kms:PutKeyPolicy" not in _get_allowed_actions("Cluster", "Functions", role="prefix-role")
+def _resolve_role_statements(role: str) -> list[dict[str, Any]]:
+    """Return the statements of all of a role's policies, for the prefix etcd."""
+    resources = RESOURCES_BY_ROLE[role]
+    documents = [policy["PolicyDocument"] for policy in resources["Role"]["Properties"]["Policies"]]
+    documents += [
+        resource["Properties"]["PolicyDocument"]
+        for resource in resources.values()
+        if "Roles" in resource["Properties"]
+    ]
+
+    evaluator = resolve_template(f"{role}.yaml", {"Prefix": "etcd", "Boundary": "boundary"})
+    return [statement for document in documents for statement in evaluator.evaluate(document["Statement"])]
+
+
+@for_both_roles
+@pytest.mark.parametrize("action", ["lambda:ListTags", "lambda:TagResource", "lambda:UntagResource"])
+def test_role_tags_only_the_layers_of_a_cluster(action: str, role: str) -> None:
+    statements, layers = _resolve_role_statements(role), f"arn:aws:lambda:eu-west-1:{ACCOUNT}:layer"
+    name = "etcdPackagesArm64" if role == "prefix-role" else "PackagesArm64"
+
+    assert is_allowed(statements, action, f"{layers}:{name}")
+    assert is_allowed(statements, action, f"{layers}:{name}:1")
+    assert not is_allowed(statements, action, f"{layers}:billing")
+
+
+@for_both_roles
+@pytest.mark.parametrize(
+    ("action", "resource", "attribute"),
+    [
+        ("ec2:TerminateInstances", "instance/i-1", "ec2:InstanceType"),
+        ("ec2:TerminateInstances", "instance/i-1", "ec2:AvailabilityZone"),
+        ("ec2:DeleteNetworkInterface", "network-interface/eni-1", "ec2:Vpc"),
+        ("ec2:DeleteSecurityGroup", "security-group/sg-1", "ec2:Vpc"),
+    ],
+)
+def test_role_deletes_a_resource_without_tags_only_if_ec2_no_longer_lists_it(
+    action: str, resource: str, attribute: str, role: str
+) -> None:
+    """Regression: the tags vanish with the resource, so the deletion of its stack was denied."""
+    statements, arn = _resolve_role_statements(role), f"arn:aws:ec2:eu-west-1:{ACCOUNT}:{resource}"
+
+    assert is_allowed(statements, action, arn)
+    assert not is_allowed(statements, action, arn, {attribute: "any"})
+
+
+@for_both_roles
+@pytest.mark.parametrize(
+    ("service", "expected"),
+    [("cloudformation.amazonaws.com", True), (None, True), ("lambda.amazonaws.com", False)],
+)
+def test_role_passes_itself_to_no_other_service_than_cloudformation(
+    service: str | None, role: str, *, expected: bool
+) -> None:
+    name = "etcd-resize-etcd" if role == "prefix-role" else "etcd-resize"
+    arn, context = f"arn:aws:iam::{ACCOUNT}:role/{name}", {"iam:PassedToService": service}
+
+    assert is_allowed(_resolve_role_statements(role), "iam:PassRole", arn, context) == expected
 
 
 @for_both_roles

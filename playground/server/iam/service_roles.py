@@ -3,7 +3,7 @@
 ministack discards the RoleARN. On AWS, the stack stores and reports the role, and uses it for every caller who may
 update the stack (https://docs.aws.amazon.com/AWSCloudFormation/latest/APIReference/API_UpdateStack.html).
 CloudFormation renews the role's session, so only the role's permissions matter. permissions.json lists the
-permissions that each resource type needs.
+permissions that each resource type needs, and readings.py the ways in which AWS may present them to IAM.
 
 Without a service role, CloudFormation uses the caller's session, and cannot renew it. In the playground, a session
 token such as ``until-1798000000`` states its own expiry time. All other sessions never expire.
@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import Any
 
 from playground.server import internals
-from playground.server.iam import authorization, denials
+from playground.server.iam import authorization, denials, readings
+from playground.server.iam.authorization import Permission
 from playground.server.iam.call_log import FUNCTION_ACCESS_KEY_PATTERN, SIGV4_CREDENTIAL_PATTERN
 from playground.server.internals import Record
 
@@ -34,9 +35,12 @@ REQUIRED_PERMISSIONS = json.loads(Path(__file__).with_name("permissions.json").r
 NESTED_STACK_TYPE, FUNCTION_TYPE = "AWS::CloudFormation::Stack", "AWS::Lambda::Function"
 READ_UPLOAD_ACTION = "s3:GetObject"
 KEY_TYPE = "AWS::KMS::Key"
-KEY_CREATION_ACTIONS = {"kms:CreateKey", "kms:TagResource"}
-"""The actions that only IAM can allow for a new key, and only on all keys. The key's policy does not apply yet
-(https://docs.aws.amazon.com/kms/latest/developerguide/tag-permissions.html)."""
+TAGGING_DENIAL_MESSAGE = (
+    "Encountered a permissions error performing a tagging operation, please add required tag permissions. See"
+    " https://repost.aws/knowledge-center/cloudformation-tagging-permission-error for how to resolve. Resource"
+    ' handler returned message: "Unauthorized tagging operation"'
+)
+"""The reason with which the handler of a KMS key reports a denied tag. It names neither the action nor the role."""
 TAG_KEY_PREFIX = "aws:ResourceTag/"
 EC2_ARN_TYPES = {
     "AWS::EC2::Instance": "instance",
@@ -116,56 +120,87 @@ def find_resource_permission_error(
     if not root_stack.get(ROLE_ARN_KEY):
         is_expired = _session_expiry_by_stack.get(root_stack["StackName"], float("inf")) < time.time()
         return f"{EXPIRED_TOKEN_MESSAGE} (Service: {service}, Status Code: 403)" if is_expired else ""
-    role, account = root_stack[ROLE_ARN_KEY].rpartition("/")[2], internals.get_account_id()
-    evaluator = internals.iam_evaluator
-    policies = evaluator._gather_role_policies(role, account)
-    boundaries = evaluator._permissions_boundary(internals.iam._roles, role, account)
+
+    role = root_stack[ROLE_ARN_KEY].rpartition("/")[2]
+    principal_arn = _format_principal_arn(role)
     injected = denials.read_injected_denials(root_stack["StackName"], denials.SERVICE_ROLE_CALLER)
-    principal_arn = f"arn:aws:sts::{account}:assumed-role/{role}/AWSCloudFormation"
-    context: Record = {"route53:changeresourcerecordsetsrecordtypes": ["A", "SRV"]}
-    context |= {key.lower(): value for key, value in names.items() if key.startswith(TAG_KEY_PREFIX)}
-    if operation != "create" and REQUIRED_PERMISSIONS.get(resource_type, {}).get("tagged"):
-        context["aws:resourcetag/aws:cloudformation:stack-id"] = stack["StackId"]
-        context["aws:resourcetag/aws:cloudformation:stack-name"] = stack["StackName"]
     is_new_key = resource_type == KEY_TYPE and operation == "create"
-    if is_new_key:
-        context = _convert_to_request_tags(context)
-    if "PermissionsBoundary" in names:
-        context["iam:permissionsboundary"] = names["PermissionsBoundary"]
+
+    for call in _list_calls(stack, root_stack, resource_type, operation, names):
+        for permission in call.select_for_role(role):
+            action = permission.action
+            explanation = injected.get(action) or _explain_denial(role, permission, names)
+            if not explanation:
+                continue
+
+            if action == READ_UPLOAD_ACTION:
+                return _format_upload_denial(resource_type, names["upload"])
+            if is_new_key and action == "kms:TagResource" and action not in injected:
+                return _format_handler_denial(resource_type, TAGGING_DENIAL_MESSAGE)
+            message = denials.format_denial(principal_arn, action, permission.resource, explanation)
+            return _format_handler_denial(resource_type, f"{message} (Service: {service}, Status Code: 403)")
+
+    return ""
+
+
+def _list_calls(
+    stack: Record, root_stack: Record, resource_type: str, operation: str, names: Mapping[str, str]
+) -> Iterator[readings.Readings]:
+    """Yield the readings of each call that CloudFormation makes for an operation on a resource."""
+    context = _build_resource_context(stack, resource_type, operation, names)
+
     for action, resource, action_context in (
         *_list_permissions_to_validate_parameters(stack, operation),
         *_list_permissions_for_resource_operation(resource_type, operation, names, root_stack),
     ):
-        call = evaluator.EvalContext(
-            principal_arn,
-            "AssumedRole",
-            account,
-            action,
-            resource,
-            internals.get_region(),
-            service_context={**context, **action_context},
-        )
-        decision = evaluator.evaluate(call, policies).decision
-        needs_iam = is_new_key and action in KEY_CREATION_ACTIONS
-        if decision == "ImplicitDeny" and "KeyPolicy" in names and not needs_iam:
-            decision = _evaluate_key_policy_without_delegation(names, call, role)
-        decisions = {
-            denials.BOUNDARY_POLICY: evaluator.evaluate(call, *boundaries).decision
-            if boundaries
-            else "Allow",
-            denials.IDENTITY_POLICY: decision,
-        }
-        if explanation := injected.get(action) or denials.explain_decisions(action, decisions):
-            if action == READ_UPLOAD_ACTION:
-                return _format_upload_denial(resource_type, names["upload"])
-            message = denials.format_denial(principal_arn, action, resource, explanation)
-            return _format_handler_denial(resource_type, f"{message} (Service: {service}, Status Code: 403)")
-    return ""
+        permission = Permission(action, resource, {**context, **action_context})
+        yield readings.list_readings(permission, resource_type, operation, names["name"])
 
 
-def _convert_to_request_tags(context: Record) -> Record:
-    """Return the condition keys of a resource's creation, whose tags are in the request and not yet on the resource."""
-    return {key.replace(TAG_KEY_PREFIX.lower(), "aws:requesttag/"): value for key, value in context.items()}
+def _format_principal_arn(role: str) -> str:
+    """Return the ARN of CloudFormation's session with a service role."""
+    return f"arn:aws:sts::{internals.get_account_id()}:assumed-role/{role}/AWSCloudFormation"
+
+
+def _build_resource_context(
+    stack: Record, resource_type: str, operation: str, names: Mapping[str, str]
+) -> Record:
+    """Return the condition keys that all calls for a resource share, in lowercase."""
+    context: Record = {"route53:changeresourcerecordsetsrecordtypes": ["A", "SRV"]}
+    context |= {key.lower(): value for key, value in names.items() if key.startswith(TAG_KEY_PREFIX)}
+
+    if operation != "create" and REQUIRED_PERMISSIONS.get(resource_type, {}).get("tagged"):
+        context["aws:resourcetag/aws:cloudformation:stack-id"] = stack["StackId"]
+        context["aws:resourcetag/aws:cloudformation:stack-name"] = stack["StackName"]
+    if "PermissionsBoundary" in names:
+        context["iam:permissionsboundary"] = names["PermissionsBoundary"]
+
+    return context
+
+
+def _explain_denial(role: str, permission: Permission, names: Mapping[str, str]) -> str:
+    """Explain why a service role lacks a permission, or return an empty string if it has it."""
+    evaluator, account = internals.iam_evaluator, internals.get_account_id()
+    call = evaluator.EvalContext(
+        _format_principal_arn(role),
+        "AssumedRole",
+        account,
+        permission.action,
+        permission.resource,
+        internals.get_region(),
+        service_context=dict(permission.context),
+    )
+
+    decision = evaluator.evaluate(call, evaluator._gather_role_policies(role, account)).decision
+    has_key_policy = "KeyPolicy" in names and not readings.is_key_without_id(permission.resource)
+    if decision == "ImplicitDeny" and has_key_policy:
+        decision = _evaluate_key_policy_without_delegation(names, call, role)
+
+    boundaries = evaluator._permissions_boundary(internals.iam._roles, role, account)
+    boundary_decision = evaluator.evaluate(call, *boundaries).decision if boundaries else "Allow"
+
+    decisions = {denials.BOUNDARY_POLICY: boundary_decision, denials.IDENTITY_POLICY: decision}
+    return denials.explain_decisions(permission.action, decisions)
 
 
 def _format_handler_denial(resource_type: str, message: str) -> str:

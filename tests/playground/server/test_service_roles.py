@@ -19,6 +19,7 @@ TRUST_STATEMENT = {
     "Action": "sts:AssumeRole",
 }
 LOG_GROUP_TYPE = "AWS::Logs::LogGroup"
+EMPTY_ZIP_FILE = b"PK\x05\x06" + bytes(18)
 
 
 class SingleResourceStack:
@@ -36,9 +37,10 @@ class SingleResourceStack:
         )
         assert playground.wait_for_stack_operation(name) == "CREATE_COMPLETE"
 
-    def put_policy(self, effect: str, action: str, resource: str = "*") -> None:
+    def put_policy(self, effect: str, action: str | list[str], resource: str = "*", **condition: Any) -> None:
         """Replace the role's statement that has this effect."""
-        policy = json.dumps({"Statement": [{"Effect": effect, "Action": action, "Resource": resource}]})
+        statement = {"Effect": effect, "Action": action, "Resource": resource}
+        policy = json.dumps({"Statement": [statement | ({"Condition": condition} if condition else {})]})
         self._iam.put_role_policy(RoleName=self._name, PolicyName=effect, PolicyDocument=policy)
 
     def update(self, **changes: Any) -> str:
@@ -59,6 +61,16 @@ class SingleResourceStack:
         template["Resources"]["Key"] = {"Type": "AWS::KMS::Key", "Properties": properties}
         self._cloudformation.update_stack(StackName=self._name, TemplateBody=json.dumps(template))
         return self._playground.wait_for_stack_operation(self._name)
+
+    def set_role_revision(self, revision: int) -> None:
+        """Make the role count as one of this project's, with this revision."""
+        self._iam.tag_role(RoleName=self._name, Tags=format_tags({"etcd-resize:revision": str(revision)}))
+
+    def delete(self) -> str:
+        """Delete the stack, and return its status."""
+        stack_id = self._playground.get_stack_id(self._name)
+        self._cloudformation.delete_stack(StackName=stack_id)
+        return self._playground.wait_for_stack_operation(stack_id)
 
     def _render_template(self, **changes: Any) -> str:
         resource = {"Type": self._resource_type, "Properties": self._properties | changes}
@@ -101,12 +113,69 @@ def test_tags_of_a_nested_stack_need_their_own_permissions(cloud: StackClient) -
     assert stack.set_tags(team="billing") == "UPDATE_COMPLETE"
 
 
-def test_policy_of_a_new_key_cannot_allow_its_tags(playground: Playground) -> None:
+def test_policy_of_a_new_key_cannot_allow_its_tags_or_itself(playground: Playground) -> None:
     statement = {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "kms:*", "Resource": "*"}
     key = {"KeyPolicy": {"Statement": [statement]}}
     stack = SingleResourceStack(playground, "keyed", LOG_GROUP_TYPE)
 
     stack.put_policy("Allow", "kms:CreateKey")
+    assert stack.add_key(**key) == "UPDATE_ROLLBACK_COMPLETE"
+    assert "kms:PutKeyPolicy" in playground.get_failure_reason("keyed")
+
+    stack.put_policy("Allow", ["kms:CreateKey", "kms:PutKeyPolicy"])
     assert stack.add_key(**key, Tags=format_tags({"team": "orders"})) == "UPDATE_ROLLBACK_COMPLETE"
-    assert "kms:TagResource" in playground.get_failure_reason("keyed")
+    assert "Unauthorized tagging operation" in playground.get_failure_reason("keyed")
     assert stack.add_key(**key) == "UPDATE_COMPLETE", playground.get_failure_reason("keyed")
+
+
+def test_new_key_must_be_allowed_with_and_without_its_own_tags(playground: Playground) -> None:
+    stack = SingleResourceStack(playground, "either", LOG_GROUP_TYPE)
+    tags = format_tags({"team": "orders"})
+
+    for is_absent in ("true", "false"):
+        stack.put_policy("Deny", "kms:TagResource", Null={"aws:ResourceTag/team": is_absent})
+        assert stack.add_key(Tags=tags) == "UPDATE_ROLLBACK_COMPLETE"
+
+    stack.put_policy("Deny", "kms:TagResource", Null={"aws:RequestTag/team": "true"})
+    assert stack.add_key(Tags=tags) == "UPDATE_COMPLETE", playground.get_failure_reason("either")
+
+
+def test_role_of_an_earlier_release_gets_only_the_likelier_reading(cloud: StackClient) -> None:
+    url = cloud.upload_template("passed", f"Resources: {{Log: {{Type: {LOG_GROUP_TYPE}}}}}")
+    stack = SingleResourceStack(cloud.playground, "passed", "AWS::CloudFormation::Stack", TemplateURL=url)
+    stack.put_policy("Deny", "iam:PassRole", Null={"iam:PassedToService": "true"})
+
+    stack.set_role_revision(38)
+    assert stack.set_tags(team="orders") == "UPDATE_COMPLETE"
+
+    stack.set_role_revision(39)
+    assert stack.set_tags(team="billing").startswith("UPDATE_ROLLBACK")
+    assert "iam:PassRole" in cloud.playground.get_failure_reason("passed")
+
+
+def test_new_layer_needs_the_permission_to_tag_it(playground: Playground) -> None:
+    s3 = playground.client("s3")
+    s3.create_bucket(Bucket="layered")
+    s3.put_object(Bucket="layered", Key="layer.zip", Body=EMPTY_ZIP_FILE)
+    content = {"S3Bucket": "layered", "S3Key": "layer.zip"}
+    stack = SingleResourceStack(playground, "layered", "AWS::Lambda::LayerVersion", Content=content)
+
+    stack.put_policy("Deny", "lambda:TagResource")
+
+    assert stack.update(Description="second") == "UPDATE_ROLLBACK_COMPLETE"
+    assert "lambda:TagResource" in playground.get_failure_reason("layered")
+
+
+def test_deleted_security_group_has_neither_tags_nor_a_vpc(playground: Playground) -> None:
+    stack = SingleResourceStack(playground, "vanished", "AWS::EC2::SecurityGroup", GroupDescription="test")
+    stack.put_policy("Deny", "ec2:DeleteSecurityGroup", Null={"ec2:Vpc": "false"})
+    assert stack.delete() == "DELETE_FAILED"
+
+    group = playground.get_physical_ids("vanished")["Resource"]
+    playground.client("ec2").delete_security_group(GroupId=group)
+    stack_tag = "aws:ResourceTag/aws:cloudformation:stack-id"
+    stack.put_policy("Deny", "ec2:DeleteSecurityGroup", Null={stack_tag: "true"})
+    assert stack.delete() == "DELETE_FAILED"
+
+    stack.put_policy("Deny", "ec2:DeleteSecurityGroup", Null={"ec2:Vpc": "false"})
+    assert stack.delete() == "DELETE_COMPLETE"
