@@ -35,6 +35,18 @@ from scripts.aws_trial.subjects.snapshots import NEW_CHECK_MEMORY_MB
 Assumptions: TypeAlias = Mapping[str, Callable[[TrialObservations], CheckResult | None]]
 ASSUMPTIONS: Assumptions = {
     "CloudFormation has all permissions with the service role": permissions.check_service_role_permissions,
+    "KMS sets `aws:RequestTag` for a new key, and `aws:PrincipalArn` in its lockout check": (
+        permissions.make_resource_operation_check("AWS::KMS::Key", "CREATE")
+    ),
+    "CloudFormation tags an instance at its launch": (
+        permissions.make_resource_operation_check("AWS::EC2::Instance", "CREATE")
+    ),
+    "A security group has the tag of its stack, which the service role needs to delete it": (
+        permissions.make_resource_operation_check("AWS::EC2::SecurityGroup", "DELETE")
+    ),
+    "EC2 sets `kms:ViaService` when it encrypts a volume with a customer managed key": (
+        unlisted_instance.check_instance_starts_with_volume_key
+    ),
     "The functions have all permissions within their boundary": permissions.check_function_permissions,
     "The commands of `etcd-resize` succeed": workload.check_commands_succeed,
     "A restore brings back the keys of the snapshot": snapshots.check_restore_returns_to_snapshot,
@@ -64,7 +76,7 @@ ASSUMPTIONS: Assumptions = {
     "Lambda accepts a subnet twice, which the stored parameters of a stack can contain": (
         lambda_functions.check_repeated_subnet_accepted
     ),
-    "The service role can delete an instance that EC2 no longer lists": (
+    "The service role can delete an instance, a network interface and a security group that EC2 no longer lists": (
         unlisted_instance.check_unlisted_instance_deleted
     ),
     "`sam deploy --express` replaces a member, and keeps the keys": lambda facts: check_list_is_empty(
@@ -257,7 +269,10 @@ CHECKS_BY_PROBE: Mapping[Probe, Collection[Callable[[TrialObservations], CheckRe
         kms_keys.check_missing_default_key_fails_only_in_writes,
     ],
     Probe.REPEATED_SUBNET: [lambda_functions.check_repeated_subnet_accepted],
-    Probe.UNLISTED_INSTANCE: [unlisted_instance.check_unlisted_instance_deleted],
+    Probe.UNLISTED_INSTANCE: [
+        unlisted_instance.check_instance_starts_with_volume_key,
+        unlisted_instance.check_unlisted_instance_deleted,
+    ],
 }
 """The checks that depend on each probe."""
 UNCHECKED_ASSUMPTIONS = (

@@ -138,6 +138,8 @@ class TrialObservations:
     """The number of keys at the time of the snapshot, before the restore, and after the restore."""
     repeated_subnet: str | None = None
     """Lambda's response to a VPC configuration that lists a subnet twice."""
+    launch_with_volume_key: str | None = None
+    """The outcome of creating a stack whose instance has a volume with a customer managed key."""
     unlisted_instance_deletion: str | None = None
     """The outcome of deleting a stack whose terminated instance EC2 no longer listed."""
     nested_change_set: NestedChangeSetRecord | None = None

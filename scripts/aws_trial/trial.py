@@ -88,7 +88,7 @@ class Trial(TrialContext):
         credential_expiry.start_credential_expiry_probe(self)
         with self.time_phase("probe AWS"):
             with self.skip_if_forbidden(Probe.UNLISTED_INSTANCE):
-                unlisted_instance.start_unlisted_instance_probe(self, role_arn, subnets[0])
+                unlisted_instance.start_unlisted_instance_probe(self, role_arn, network["VpcId"], subnets[0])
             self._run_probes()
         self._create_cluster_and_client(network)
         self._operate_cluster(subnets)

@@ -452,6 +452,10 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
         ),
         (TrialObservations(restore_key_counts=(5, 8, 5)), TrialObservations(restore_key_counts=(5, 8, 8))),
         (TrialObservations(repeated_subnet="accepted"), TrialObservations(repeated_subnet="not accepted")),
+        (
+            TrialObservations(launch_with_volume_key="CREATE_COMPLETE"),
+            TrialObservations(launch_with_volume_key="Client.InvalidKMSKey.InvalidState"),
+        ),
         (TrialObservations(express_failures=[]), TrialObservations(express_failures=["Cluster: timeout"])),
         (
             TrialObservations(unlisted_instance_deletion="DELETE_COMPLETE"),
@@ -477,6 +481,33 @@ def test_the_report_evaluates_the_responses_to_the_probes(
 ) -> None:
     assert render_report(expected, "AWS", ASSUMPTIONS).count("| yes |") == 1
     assert render_report(deviating, "AWS", ASSUMPTIONS).count("| **no** |") == 1
+
+
+@pytest.mark.parametrize(
+    ("assumption", "resource_type", "operation", "reason"),
+    [
+        ("KMS sets", "AWS::KMS::Key", "CREATE", '"Unauthorized tagging operation"'),
+        (
+            "KMS sets",
+            "AWS::KMS::Key",
+            "CREATE",
+            "The new key policy will not allow you to update the key policy",
+        ),
+        ("CloudFormation tags", "AWS::EC2::Instance", "CREATE", "not authorized to perform: ec2:CreateTags"),
+        ("A security group", "AWS::EC2::SecurityGroup", "DELETE", "You are not authorized"),
+    ],
+)
+def test_report_blames_a_condition_of_the_role_only_for_a_denial(
+    assumption: str, resource_type: str, operation: str, reason: str
+) -> None:
+    (check,) = (check for sentence, check in ASSUMPTIONS.items() if sentence.startswith(assumption))
+    completed = Event(0, "stack", "Resource", resource_type, f"{operation}_COMPLETE")
+    denied = replace(completed, status=f"{operation}_FAILED", reason=reason)
+    cancelled = replace(denied, reason="Resource creation cancelled")
+
+    assert check(TrialObservations(events=[completed])) == (True, completed.status)
+    assert check(TrialObservations(events=[completed, denied])) == (False, reason)
+    assert check(TrialObservations(events=[cancelled])) is None
 
 
 KEY_ARN = "arn:aws:kms:us-east-1:000000000000:key/1234"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+from collections.abc import Callable
 from typing import Any
 
 from scripts.aws_trial.checks import CheckResult
@@ -12,6 +14,8 @@ from scripts.aws_trial.observations import TrialObservations
 UPLOADED_KEY = "probes/inside"
 ACCESS_DENIED_FILTER = "?AccessDenied ?UnauthorizedOperation"
 MAX_LOG_LINE_LENGTH = 300
+DENIAL_PATTERN = re.compile("not authorized|Unauthorized tagging operation|key policy will not allow you")
+"""The wordings of a denial in a stack's events. The last one is that of KMS's lockout check."""
 
 
 def probe_presigned_upload_statuses(lambda_: Any, function: str, bucket: str) -> tuple[str, str]:
@@ -38,8 +42,29 @@ def find_logged_access_denials(trial: TrialContext) -> list[str]:
 
 
 def check_service_role_permissions(facts: TrialObservations) -> CheckResult | None:
-    denied = {event.reason for event in facts.events if "not authorized" in event.reason}
+    denied = {event.reason for event in facts.events if DENIAL_PATTERN.search(event.reason)}
     return (not denied, "; ".join(sorted(denied)) or "no event reports a denial") if facts.events else None
+
+
+def make_resource_operation_check(
+    resource_type: str, operation: str
+) -> Callable[[TrialObservations], CheckResult | None]:
+    """Return a check that the service role was allowed an operation, such as ``CREATE``, on one type of resource."""
+
+    def check(facts: TrialObservations) -> CheckResult | None:
+        events = [
+            event
+            for event in facts.events
+            if event.resource_type == resource_type and event.status.startswith(operation)
+        ]
+
+        if denials := {event.reason for event in events if DENIAL_PATTERN.search(event.reason)}:
+            return False, "; ".join(sorted(denials))
+
+        status = f"{operation}_COMPLETE"
+        return (True, status) if any(event.status == status for event in events) else None
+
+    return check
 
 
 def check_function_permissions(facts: TrialObservations) -> CheckResult | None:

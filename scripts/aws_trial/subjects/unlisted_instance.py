@@ -1,4 +1,4 @@
-"""Probe whether the service role can delete the stack of an instance that EC2 no longer lists."""
+"""Probe whether the service role can launch an instance with a KMS key, and delete what EC2 no longer lists."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from botocore.exceptions import ClientError
 from etcd_resize.aws import find_instances
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
+from playground.client.account import PlaygroundError
 from scripts.aws_trial.account import PROGRESS_INTERVAL_SECONDS
 from scripts.aws_trial.checks import CheckResult, check_response_contains
 from scripts.aws_trial.context import TRIAL_DIR, TrialContext
@@ -19,22 +20,48 @@ UNLISTED_TIMEOUT_SECONDS = 90 * 60.0
 """How long after its termination the trial waits for EC2 to drop an instance, which usually takes an hour."""
 
 
-def start_unlisted_instance_probe(trial: TrialContext, role_arn: str, subnet: str) -> None:
-    """Create a stack with one instance, and terminate that instance behind CloudFormation's back.
+def start_unlisted_instance_probe(trial: TrialContext, role_arn: str, vpc: str, subnet: str) -> None:
+    """Create the stack of instance.yaml, and remove its EC2 resources behind CloudFormation's back.
 
-    The service role may terminate only instances with CloudFormation's tag. When EC2 drops a terminated instance,
-    the tag disappears with it, so the stack's deletion could be denied.
+    Their tags disappear with them. The service role then relies on the absence of ec2:InstanceType and ec2:Vpc to
+    delete the stack.
     """
-    ec2, image = trial.account.client("ec2"), get_parameter_defaults()["ImageId"]
-    parameters = {"ImageId": image, "InstanceType": trial.layout.instance_type, "SubnetId": subnet}
-    trial.account.create_stack(INSTANCE_STACK_NAME, TRIAL_DIR / "instance.yaml", parameters, RoleARN=role_arn)
-    instance = trial.account.get_physical_ids(INSTANCE_STACK_NAME)["Instance"]
+    _create_instance_stack(trial, role_arn, vpc, subnet)
+
+    ec2, ids = trial.account.client("ec2"), trial.account.get_physical_ids(INSTANCE_STACK_NAME)
     try:
-        ec2.terminate_instances(InstanceIds=[instance])
+        ec2.terminate_instances(InstanceIds=[ids["Instance"]])
     except ClientError:  # The cluster needs the vCPUs of this instance.
         trial.account.delete_stack(INSTANCE_STACK_NAME)
         raise
-    trial.terminated_instance = instance, time.monotonic()
+    trial.terminated_instance = ids["Instance"], time.monotonic()
+
+    ec2.delete_network_interface(NetworkInterfaceId=ids["NetworkInterface"])
+    ec2.delete_security_group(GroupId=ids["SecurityGroup"])
+
+
+def _create_instance_stack(trial: TrialContext, role_arn: str, vpc: str, subnet: str) -> None:
+    """Create the stack with the service role, and record whether its instance starts with a customer managed key."""
+    image_parameter = get_parameter_defaults()["ImageId"]
+    image_id = trial.account.client("ssm").get_parameter(Name=image_parameter)["Parameter"]["Value"]
+    (image,) = trial.account.client("ec2").describe_images(ImageIds=[image_id])["Images"]
+    parameters = {
+        "ImageId": image_parameter,
+        "InstanceType": trial.layout.instance_type,
+        "RoleArn": role_arn,
+        "RootDevice": image["RootDeviceName"],
+        "SubnetId": subnet,
+        "VpcId": vpc,
+    }
+
+    try:
+        trial.account.create_stack(
+            INSTANCE_STACK_NAME, TRIAL_DIR / "instance.yaml", parameters, RoleARN=role_arn
+        )
+    except PlaygroundError as error:
+        trial.facts.launch_with_volume_key = str(error)
+        raise
+    trial.facts.launch_with_volume_key = "CREATE_COMPLETE"
 
 
 def finish_unlisted_instance_probe(trial: TrialContext) -> None:
@@ -62,3 +89,7 @@ def finish_unlisted_instance_probe(trial: TrialContext) -> None:
 
 def check_unlisted_instance_deleted(facts: TrialObservations) -> CheckResult | None:
     return check_response_contains(facts.unlisted_instance_deletion, "DELETE_COMPLETE")
+
+
+def check_instance_starts_with_volume_key(facts: TrialObservations) -> CheckResult | None:
+    return check_response_contains(facts.launch_with_volume_key, "CREATE_COMPLETE")
