@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize.etcd import releases
+from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize_cli.cloud.cloudformation.stacks import (
     get_cluster_stack,
     require_updatable,
@@ -41,9 +42,11 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     changer = build_changer_with_role(account, stack, arguments)
 
     current = stack.get_output("EtcdVersion")
-    upgrade_path = versions.plan_upgrade_steps(
-        current, arguments.versions or [upgrade_checks.find_newest_patch_release(current)]
-    )
+    install_method = RENDERERS[stack.parameters.dialect].install_method
+    targets = arguments.versions or [
+        upgrade_checks.choose_default_target(current, install_method, changer.echo)
+    ]
+    upgrade_path = versions.plan_upgrade_steps(current, targets, install_method)
 
     if not upgrade_path:
         changer.echo(f"{name} runs etcd {current} already.")

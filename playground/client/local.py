@@ -26,6 +26,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from etcd_resize.etcd.releases import ARCHIVE_CHECKSUMS
 from playground.client.account import (
     DEFAULT_PORT,
     DEFAULT_REGION,
@@ -368,8 +369,10 @@ class Playground(Account):
                 # The functions need this endpoint too, because machines use the URLs that they presign.
                 "AWS_ENDPOINT_URL_S3": f"https://{self.gateway_address}:{self.port}",
             }
+
+        built_in_versions = {self.default_etcd_version, *(self.etcd_binaries.keys() & ARCHIVE_CHECKSUMS)}
         return variables | {
-            "ETCD_ARCHIVE": self.format_etcd_version_parameter(self.default_etcd_version),
+            "ETCD_ARCHIVES": " ".join(map(self.format_etcd_version_parameter, sorted(built_in_versions))),
             "ANSWERS_ON_LOOPBACK": "1",  # By default, functions only respond to the real S3.
             "INTERNET_ON_LOOPBACK": f"{SERVER_HOST}:{self.port}",  # The host may have no internet access.
             "BIND_HOST": SERVER_HOST,

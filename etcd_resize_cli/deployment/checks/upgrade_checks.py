@@ -8,6 +8,8 @@ from etcd_resize.etcd import published, releases
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.health.assessment import assess_cluster
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.cloudformation.releases import get_release, is_earlier_release
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report
 from etcd_resize_cli.cloud.session import denials
@@ -20,6 +22,22 @@ def find_newest_patch_release(current: str) -> str:
     """Return the newest patch release of the ``current`` minor version. Raise Refused if GitHub does not respond."""
     archives = {**releases.ARCHIVE_CHECKSUMS, **published.fetch_newer_releases(current)}
     return releases.find_newer_patch_release(current, archives) or current
+
+
+def choose_default_target(current: str, install_method: str, echo: Callable[[str], None]) -> str:
+    """Choose the newest patch release that the members can install without a digest from the user.
+
+    If only an unknown digest stands in the way of an upgrade, print how to supply it.
+    """
+    if install_method != "image":
+        return find_newest_patch_release(current)
+    if built_in := releases.find_newer_patch_release(current, releases.IMAGE_DIGESTS):
+        return built_in
+
+    newest = find_newest_patch_release(current)
+    if newest != current:
+        echo(f"etcd {newest} is a newer patch release, but {releases.describe_upgrade_with_digest(newest)}")
+    return current
 
 
 def check_no_custom_etcd_source(stack: Stack) -> None:
@@ -72,23 +90,24 @@ def append_checksum_to_version_if_needed(
     """Return an etcd version with its checksum appended as ``#sha256=…``, if the stack needs the checksum.
 
     The result is the value for the parameter ``EtcdVersion``. If the checksum is needed, but neither given nor
-    built in, download it from etcd's release on GitHub. Raise CommandError or Refused if no checksum can be found.
+    built in, download it from etcd's release on GitHub. A stack of an earlier release may lack a built-in checksum, so
+    it gets that one, too. Raise CommandError or Refused if no checksum can be found.
     """
     name = version.lstrip("vV")
     install_method = RENDERERS[stack.parameters.dialect].install_method
-    if (
-        "#" in name
-        or not install_method
-        or name in (releases.ARCHIVE_CHECKSUMS if install_method == "archive" else releases.IMAGE_DIGESTS)
-    ):
+    if "#" in name or not install_method:
         return version
 
     if install_method == "image":
-        image = f"{releases.IMAGE_NAME}:v{name}"
-        raise CommandError(
-            f"etcd publishes no digest of its image {image}. Read it with docker buildx imagetools inspect {image},"
-            f" then run etcd-resize upgrade {name}#sha256=<the digest>"
-        )
+        if name not in releases.IMAGE_DIGESTS:
+            raise CommandError(releases.describe_upgrade_with_digest(name))
+        return version
+
+    if name in releases.ARCHIVE_CHECKSUMS:
+        if not is_earlier_release(stack.release, get_release(release_files.load_template())):
+            return version
+        checksum = releases.ARCHIVE_CHECKSUMS[name].get(replacement.get_cpu_architecture(account, stack))
+        return f"{name}#sha256={checksum}" if checksum else version
 
     source = f"{releases.RELEASE_URL_TEMPLATE.format(version=name)}/{releases.CHECKSUMS_FILE}"
     checksums_by_architecture = published.fetch_checksums(name)

@@ -49,7 +49,7 @@ MINOR_VERSIONS = {
         known_bug="can lose data in a crash",
     ),
     (3, 6): MinorVersion(
-        newest=(3, 6, 17),
+        newest=(3, 6, 18),
         # https://github.com/etcd-io/etcd/issues/20340
         first_safe=(3, 6, 4),
         known_bug="may not start again after members were replaced",
@@ -60,7 +60,7 @@ MINOR_VERSIONS = {
         upgrade_risk="could bring removed members back",
     ),
     (3, 7): MinorVersion(
-        newest=(3, 7, 4),
+        newest=(3, 7, 5),
         # https://github.com/etcd-io/etcd/pull/22804
         first_safe=(3, 7, 4),
         known_bug="can panic when it reads the log of an older etcd",
@@ -94,11 +94,13 @@ def extract_version_from_url(url: str) -> str:
     return match[1] if match else ""
 
 
-def find_version_conflict(new_member: str, voters: Iterable[str]) -> Refused | None:
+def find_version_conflict(
+    new_member: str, voters: Iterable[str], install_method: str = "archive"
+) -> Refused | None:
     """Return an error if a member of the version ``new_member`` must not join the cluster, or otherwise None.
 
     ``voters`` contains the versions of the cluster's voters, and is empty if the member bootstraps a cluster. An
-    unknown version is never a conflict.
+    unknown version is never a conflict. The remedy names a release that is known for ``install_method``.
     """
     new = parse_version(new_member)
     versions = _parse_versions(voters)
@@ -109,22 +111,26 @@ def find_version_conflict(new_member: str, voters: Iterable[str]) -> Refused | N
         )
     if new is None or not (reason := _describe_incompatibility(new, versions)):
         return None
-    step = _choose_next_version(new, versions)
+    step = _choose_next_version(new, versions, install_method)
     if min(versions, default=step) < step and step[:2] < new[:2]:
         return Refused(reason, f"replace all members with {_format_version(step)} first")
     return Refused(reason, f"use {_format_version(step)}")
 
 
-def find_version_conflict_in_deployment(new_member: str, voters: Iterable[str]) -> Refused | None:
+def find_version_conflict_in_deployment(
+    new_member: str, voters: Iterable[str], install_method: str = "archive"
+) -> Refused | None:
     """Return the result of ``find_version_conflict``, with a remedy that names the stack's parameters."""
-    if not (error := find_version_conflict(new_member, voters)):
+    if not (error := find_version_conflict(new_member, voters, install_method)):
         return None
     return error.with_remedy(
         f"{error.problem.remedy} (EtcdVersion selects the version of new members, unless EtcdRelease or EtcdImage does)"
     )
 
 
-def choose_next_upgrade_version(requested: str, voters: Iterable[str]) -> str:
+def choose_next_upgrade_version(
+    requested: str, voters: Iterable[str], install_method: str = "archive"
+) -> str:
     """Return the next version on the upgrade path from the versions of ``voters`` to ``requested``.
 
     Call this again once all members run the returned version. If they already run it, there is no known path to
@@ -132,7 +138,7 @@ def choose_next_upgrade_version(requested: str, voters: Iterable[str]) -> str:
     """
     new = parse_version(requested)
     versions = _parse_versions(voters)
-    return _format_version(_choose_next_version(new, versions)) if new else requested
+    return _format_version(_choose_next_version(new, versions, install_method)) if new else requested
 
 
 def describe_untested_version(version_text: str) -> str:
@@ -181,7 +187,7 @@ def describe_defragmentation_risk(versions: Iterable[str]) -> str:
 
 
 def find_data_version_conflict(
-    etcd_version: str, data_version: str, setting: str = "EtcdVersion"
+    etcd_version: str, data_version: str, setting: str = "EtcdVersion", install_method: str = "archive"
 ) -> Refused | None:
     """Return an error if etcd of ``etcd_version`` cannot start from data of ``data_version``, or otherwise None.
 
@@ -197,18 +203,29 @@ def find_data_version_conflict(
         return None
     return Refused(
         f"its data is from etcd {_format_version(old)}, too new for {_format_version(new)}",
-        f"set {setting} to {find_newest_release_of_series(data_version)}",
+        f"set {setting} to {find_newest_release_of_series(data_version, install_method)}",
     )
 
 
-def find_newest_release_of_series(version: str) -> str:
+def find_newest_release_of_series(version: str, install_method: str) -> str:
     """Return the newest known release with the same minor version, or ``version`` itself if none is known."""
-    parsed = parse_version(version)
-    series = MINOR_VERSIONS.get(parsed[:2]) if parsed else None
-    return _format_version(series.newest) if series else version
+    minor = parse_minor_version(version)
+    newest = _find_newest_releases(install_method).get(minor) if minor else None
+    return _format_version(newest) if newest else version
 
 
-def _choose_next_version(target: Version, versions: Collection[Version]) -> Version:
+def _find_newest_releases(install_method: str) -> dict[tuple[int, int], Version]:
+    """Return the newest known release of each minor version.
+
+    For the container image, this is the newest release with a known digest, if the minor version has one.
+    """
+    newest = {minor: series.newest for minor, series in MINOR_VERSIONS.items()}
+    if install_method == "image":
+        newest |= {release[:2]: release for release in sorted(_parse_versions(IMAGE_DIGESTS))}
+    return newest
+
+
+def _choose_next_version(target: Version, versions: Collection[Version], install_method: str) -> Version:
     """Choose the next etcd version on the upgrade path from the cluster's ``versions`` to ``target``.
 
     Return ``target`` if a member of that version can join. Otherwise, return the highest known release that can
@@ -217,7 +234,9 @@ def _choose_next_version(target: Version, versions: Collection[Version]) -> Vers
     lowest = min(versions, default=target)
     highest = max(target, lowest)
     releases = [
-        series.newest for minor, series in MINOR_VERSIONS.items() if lowest[:2] <= minor <= highest[:2]
+        release
+        for minor, release in _find_newest_releases(install_method).items()
+        if lowest[:2] <= minor <= highest[:2]
     ]
     candidates = [target, *sorted((release for release in releases if release > lowest), reverse=True)]
     return next(
@@ -260,9 +279,17 @@ CHECKSUMS_FILE = "SHA256SUMS"
 ARCHITECTURES = ("amd64", "arm64")
 
 ARCHIVE_CHECKSUMS: dict[str, dict[str, str]] = {
+    "3.7.5": {
+        "amd64": "c94423a71b2fd7ce4f291968ae7d7bc76194ee16b99d2d8a83001f25f64712b4",
+        "arm64": "f213bf7cad661ff125d07dae8f9453425861a214e27946eab7d71babba20b9db",
+    },
     "3.7.4": {
         "amd64": "a0d47d07d081c12611fe69dc81a16ae8dd758401c0fe3a83d508823a1dac558e",
         "arm64": "3f5d12a3b4119141bd5bc80a0a895100d049d6c85a2c76b1bb767204a899024a",
+    },
+    "3.6.18": {
+        "amd64": "3482439e0971c6f538b477356fc86825c3a792d2a8d5e67b15550b552e35f3cb",
+        "arm64": "99804bec39d07ab315e28e37c0428d6da995908d81b8a21a5cfd91b2f3a5c577",
     },
     "3.6.17": {
         "amd64": "5c6365e03d0c81f605458f3f9a115f6daaebca08d1fb42d3ab0f1a38fd30909c",
@@ -287,11 +314,14 @@ IMAGE_DIGESTS: dict[str, str] = {
     "3.7.4": "641c8cb2492aedf4c693b20029a56f325f9b18754bb7dc9f6eac22c99786228c",
     "3.6.17": "316f5d367455f75a327f9dc72f669cbf645651859fa2e272f692a1f2dee6f5c9",
 }
-"""The digest of each release's container image in ``IMAGE_NAME``. One digest covers all architectures."""
+"""The digest of each release's container image in ``IMAGE_NAME``. One digest covers all architectures.
+
+etcd does not publish these digests, so this table can lag behind ``ARCHIVE_CHECKSUMS``."""
 IMAGE_NAME = "quay.io/coreos/etcd"
 
-DEFAULT_VERSION = "3.6.17"
-"""The etcd version of a new cluster, unless a newer patch release has been published."""
+DEFAULT_VERSION = "3.6.18"
+"""The etcd version of a new cluster, unless a newer patch release has been published. A cluster that runs the
+container image gets the newest release of this minor version in ``IMAGE_DIGESTS``."""
 DISTRIBUTION = "distribution"
 """The name for the etcd of the instance's operating system: Debian's package, or the image in Flatcar's systemd
 unit."""
@@ -406,11 +436,8 @@ def choose_etcd_source(
         user_config
     ):
         known = archives if install_method == "archive" else IMAGE_DIGESTS
-        name = (
-            find_newer_patch_release(DEFAULT_VERSION, known) or DEFAULT_VERSION
-            if voters is None
-            else _choose_release_of_same_minor_version(known, _parse_versions(voters))
-        )
+        versions = _parse_versions([DEFAULT_VERSION] if voters is None else voters)
+        name = _choose_release_of_same_minor_version(known, versions)
     else:
         name = DISTRIBUTION
 
@@ -490,6 +517,15 @@ def _choose_release_of_same_minor_version(known: Iterable[str], voters: list[Ver
     raise InvalidRequest(
         f"the cluster runs etcd {text}, and no sha256 of its releases is known: set EtcdVersion to a release with its"
         f" sha256, like {text}.1#sha256=..."
+    )
+
+
+def describe_upgrade_with_digest(version: str) -> str:
+    """Describe how to upgrade to a release of the container image whose digest is not built in."""
+    image = f"{IMAGE_NAME}:v{version}"
+    return (
+        f"etcd publishes no digest of its image {image}. Read it with docker buildx imagetools inspect {image},"
+        f" then run etcd-resize upgrade {version}#sha256=<the digest>"
     )
 
 

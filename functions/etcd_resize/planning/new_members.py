@@ -41,6 +41,8 @@ class NewMember:
     image_architecture: str
     quota: int
     volume_gib: int
+    install_method: str
+    """What the member installs: ``archive``, ``image``, or nothing."""
 
 
 @dataclass(frozen=True)
@@ -94,14 +96,14 @@ def _find_version_obstacle(member: NewMember, cluster: RunningCluster) -> JoinOb
     running = parse_version(cluster.version)
     if not (new and running):
         return None
-    error = releases.find_version_conflict(member.version, [cluster.version])
+    error = releases.find_version_conflict(member.version, [cluster.version], member.install_method)
     if not error:
         return None
 
     text = error.problem.text
     parameter = member.version_parameter
     alternative = error.problem.remedy if new > running else ""
-    working = releases.choose_next_upgrade_version(cluster.version, [cluster.version])
+    working = releases.choose_next_upgrade_version(cluster.version, [cluster.version], member.install_method)
     if parameter == "EtcdVersion":
         # Unlike a deployment, an upgrade looks up the checksum of the release.
         return JoinObstacle(text, VERSION_PARAMETERS, {parameter: working}, ("upgrade", working), alternative)

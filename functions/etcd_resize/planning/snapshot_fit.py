@@ -42,6 +42,8 @@ class RestoreTarget:
     """The version of the etcd that would read the data."""
     version_parameter: str
     """The name of the parameter that selects this version."""
+    install_method: str
+    """What the members install: ``archive``, ``image``, or nothing."""
     user: str
     secret: str
     can_log_in_by_certificate: bool
@@ -95,7 +97,9 @@ def _find_volume_error(snapshot: RestoreSnapshot, target: RestoreTarget) -> Refu
 
 
 def _find_version_error(snapshot: RestoreSnapshot, target: RestoreTarget) -> Refused | None:
-    return releases.find_data_version_conflict(target.version, snapshot.version, target.version_parameter)
+    return releases.find_data_version_conflict(
+        target.version, snapshot.version, target.version_parameter, target.install_method
+    )
 
 
 def _find_login_error(snapshot: RestoreSnapshot, target: RestoreTarget) -> Refused | None:
@@ -110,7 +114,8 @@ def _describe_restore_into_new_stack(snapshot: RestoreSnapshot, target: RestoreT
     if QUOTA_HEADROOM_FACTOR * snapshot.size > int(ETCD_DEFAULTS["QuotaBackendBytes"]):
         parameters += _build_size_parameters(snapshot, target)
     if snapshot.version:
-        parameters.append(f"EtcdVersion={releases.find_newest_release_of_series(snapshot.version)}")
+        release = releases.find_newest_release_of_series(snapshot.version, target.install_method)
+        parameters.append(f"EtcdVersion={release}")
 
     advice = "restore it into a new stack, which loses nothing. Outside the default VPC, add the network's parameters"
     if target.user in snapshot.admins:

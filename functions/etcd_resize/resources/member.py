@@ -222,7 +222,10 @@ def _build_and_store_launch_attributes(
                 services, settings.cluster, spec.release, stored.architecture
             ),
         )
-    if obstacle := releases.find_version_conflict_in_deployment(spec.version, [version] if version else []):
+
+    voters = [version] if version else []
+    install_method = userdata.RENDERERS[settings.dialect].install_method
+    if obstacle := releases.find_version_conflict_in_deployment(spec.version, voters, install_method):
         raise obstacle.with_context(f"{identity.name} cannot {'join' if version else 'start a cluster'}")
 
     attributes = {

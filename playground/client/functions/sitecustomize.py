@@ -11,7 +11,7 @@ Further environment variables:
 - IN_VPC is set for a function that has subnets.
 - NETWORK_NAMESPACE is the path of the namespace in which security groups filter the function's traffic.
 - LAMBDA_SANDBOX turns on the restrictions of ``lambda_sandbox.py``. The temporary folder is created below this path.
-- ETCD_ARCHIVE is the etcd version of new clusters, with the SHA-256 checksum of its archive.
+- ETCD_ARCHIVES lists the etcd versions that need no checksum from the user, each with the checksum of its archive.
 - SESSION_TOKEN is renamed to AWS_SESSION_TOKEN, which ministack does not allow to be set directly.
 """  # noqa: INP001 - Python finds this module on PYTHONPATH, so it is not in a package
 
@@ -102,17 +102,17 @@ class GrpcImportBlocker(MetaPathFinder):
 
 
 class ArchiveChecksumPatcher(MetaPathFinder):
-    """An import hook that replaces the official checksum of an etcd archive with that of the playground's."""
+    """An import hook that replaces the official checksums of etcd's archives with those of the playground's."""
 
-    def __init__(self, archive: str) -> None:
-        self._version, _, self._digest = archive.partition("#sha256=")
+    def __init__(self, archives: str) -> None:
+        self._checksums = dict(archive.split("#sha256=") for archive in archives.split())
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Intercept the import of `etcd_resize.etcd.releases`, so that it accepts the playground's etcd archive.
+        """Intercept the import of `etcd_resize.etcd.releases`, so that it accepts the playground's etcd archives.
 
-        Return an import spec whose loader replaces the checksum of that etcd version. Return None for all other
+        Return an import spec whose loader replaces the checksums of these etcd versions. Return None for all other
         modules, so that Python imports them as usual.
         """
         spec = PathFinder.find_spec(name, path) if name == "etcd_resize.etcd.releases" else None
@@ -121,11 +121,12 @@ class ArchiveChecksumPatcher(MetaPathFinder):
         load = spec.loader.exec_module
 
         def load_and_patch_checksums(module: ModuleType) -> None:
-            """Execute the module, and then overwrite its checksums for the playground's etcd version."""
+            """Execute the module, and then overwrite its checksums for the playground's etcd versions."""
             load(module)
             # The playground also runs release 0.6 and earlier, in which the table has the name ARCHIVES.
             checksums = module.ARCHIVES if hasattr(module, "ARCHIVES") else module.ARCHIVE_CHECKSUMS
-            checksums[self._version] = dict.fromkeys(("amd64", "arm64"), self._digest)
+            for version, checksum in self._checksums.items():
+                checksums[version] = dict.fromkeys(("amd64", "arm64"), checksum)
 
         spec.loader.exec_module = load_and_patch_checksums  # type: ignore[method-assign]
         return spec
@@ -173,8 +174,8 @@ if sandbox_path := os.environ.pop("LAMBDA_SANDBOX", ""):
     except OSError as error:  # Python would ignore the error, and run the function without the restrictions.
         sys.exit(f"Cannot restrict the function as Lambda does: {error}")
 
-if archive := os.environ.get("ETCD_ARCHIVE"):
-    sys.meta_path.insert(0, ArchiveChecksumPatcher(archive))
+if archives := os.environ.get("ETCD_ARCHIVES"):
+    sys.meta_path.insert(0, ArchiveChecksumPatcher(archives))
 
 if blocked_networks := os.environ.get("OUT_OF_REACH"):
     block_networks([ipaddress.IPv4Network(network) for network in blocked_networks.split()])

@@ -8,7 +8,8 @@ import sys
 import pytest
 
 from etcd_resize_cli.diagnosis.progress import ProgressPrinter
-from tests.support.account.clusters import REPORT, create_account
+from tests.support.account.clusters import REPORT, add_cluster, create_account
+from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
 
 
@@ -42,6 +43,25 @@ def test_finding_that_names_a_page_is_followed_by_the_help_command(
     monkeypatch.setitem(REPORT, "findings", {"problems": [], "warnings": [warning]})
     create_account("etcd").run_command("status")
     assert f"{page}\nTo read the page, run: etcd-resize help {page}\n" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("dialect", "running", "advice"),
+    [
+        ("cloud-init", "3.6.17", "etcd 3.6.18 is a newer patch release: etcd-resize upgrade installs it."),
+        ("ignition", "3.6.14", "etcd 3.6.17 is a newer patch release: etcd-resize upgrade installs it."),
+        ("ignition", "3.6.17", "then run etcd-resize upgrade 3.6.18#sha256=<the digest>"),
+    ],
+)
+def test_newer_patch_release_is_advised_in_a_way_that_the_dialect_can_install(
+    dialect: str, running: str, advice: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(REPORT, "version", running)
+    monkeypatch.setitem(REPORT, "newer_version", "3.6.18")
+    account = FakeAccount()
+    add_cluster(account).parameters["Dialect"] = dialect
+
+    assert advice in " ".join(account.run("etcd-resize status").stdout.split())
 
 
 def test_v2_keys_are_named_without_changing_the_verdict(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.credentials import User
+from etcd_resize.planning.adoption.join_version import choose_matching_release
 from tests.support.fakes.stacks.stack import FakeStack
 
 EXISTING_MEMBERS = {"pg1": "10.9.0.1", "pg2": "10.9.0.2", "pg3": "10.9.0.3"}
@@ -45,7 +46,7 @@ def read_refusal(world: FakeStack, **settings: str) -> str:
     [
         ("3.4.23", DEBIAN_13, "", PINNED_3_4),
         ("3.4.23", "hardened", "", PINNED_3_4),
-        ("3.6.17", DEBIAN_13, INSTALLS_PACKAGE, "3.6.17"),
+        ("3.6.17", DEBIAN_13, INSTALLS_PACKAGE, "3.6.18"),
         ("3.5.16", DEBIAN_12, INSTALLS_PACKAGE, "3.5.36"),
     ],
 )
@@ -55,6 +56,13 @@ def test_other_minor_version_is_refused_with_a_parameter_that_works(
     world = prepare_join(version, image)
     assert f"set EtcdVersion={advised} to keep the minor" in read_refusal(world, BaseUserData=document)
     world.send_settings_event("Create", EtcdVersion=advised)
+
+
+@pytest.mark.parametrize(
+    ("version", "advised"), [("3.6.5", "3.6.17"), ("3.5.16", "3.5.36"), ("3.4.23", "3.4.23")]
+)
+def test_matching_container_image_is_one_with_a_known_digest_if_possible(version: str, advised: str) -> None:
+    assert choose_matching_release(version, "image") == advised
 
 
 @pytest.mark.parametrize(

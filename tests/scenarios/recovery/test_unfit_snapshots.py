@@ -15,7 +15,13 @@ from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.snapshot_fit import SECRET_PLACEHOLDER
 from etcd_resize_cli.errors import CommandError
-from tests.support.fakes.recovery.recovery_steps import count_writes, create_stack, get_instance, repair
+from tests.support.fakes.recovery.recovery_steps import (
+    count_writes,
+    create_stack,
+    get_instance,
+    repair,
+    restore,
+)
 from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
 from tests.support.fakes.services.restore_source import CHECKSUM, SNAPSHOT_URI, BucketWithSnapshot
 from tests.support.fakes.stacks.stack import FakeStack
@@ -70,6 +76,36 @@ def test_snapshot_that_does_not_fit_blocks_the_repair_and_fits_the_advised_stack
     _, _, restored, option, stack, *assignments = shlex.split(match[1])
     assert (restored, option, stack) == (uri, "--stack", "etcd-restored")
     new_world = create_stack_from_snapshot(world.bucket.restorations[uri], assignments)
+    assert new_world.stack().stored_settings.restore_snapshot
+
+
+def test_container_image_restores_the_snapshot_of_a_patch_release_without_a_known_digest() -> None:
+    world = create_stack(3, Dialect="ignition", EtcdVersion="")
+    writes = count_writes(world)
+    uri = lose_all_members_after_snapshot(world, version="3.6.18")
+
+    restore(world, uri=uri)
+    assert count_writes(world) == writes
+    assert {world.etcd.versions[member.id] for member in world.etcd.members} == {"3.6.17"}
+
+    new_world = create_stack_from_snapshot(
+        world.bucket.restorations[uri], ["Dialect=ignition", "EtcdVersion="]
+    )
+    new_world.create_cluster(1)
+    assert set(new_world.etcd.versions.values()) == {"3.6.17"}
+
+
+def test_snapshot_that_is_too_new_for_the_container_image_names_a_release_with_a_known_digest() -> None:
+    world = create_stack(3, Dialect="ignition", EtcdVersion="")
+    uri = lose_all_members_after_snapshot(world, version="3.7.5")
+    snapshot = world.bucket.restorations[uri]
+
+    with pytest.raises(CommandError, match=r"--stack\s+etcd-restored\s+EtcdVersion=3\.7\.4"):
+        restore(world, uri=uri)
+    with pytest.raises(Refused, match=r"set EtcdVersion to 3\.7\.4"):
+        create_stack_from_snapshot(snapshot, ["Dialect=ignition", "EtcdVersion="])
+
+    new_world = create_stack_from_snapshot(snapshot, ["Dialect=ignition", "EtcdVersion=3.7.4"])
     assert new_world.stack().stored_settings.restore_snapshot
 
 

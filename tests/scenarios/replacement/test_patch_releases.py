@@ -76,6 +76,22 @@ def test_a_resize_alone_brings_no_newer_release(world: FakeStack) -> None:
     assert list_member_versions(world) == [KNOWN_VERSION] * 5
 
 
+def test_update_that_brings_a_newer_built_in_release_leaves_the_members_alone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = FakeStack()
+    world.resize(3, EtcdVersion="")
+    members = world.stack().state.members
+
+    monkeypatch.setitem(releases.ARCHIVE_CHECKSUMS, NEWER, CHECKSUMS)
+    monkeypatch.setattr(releases, "DEFAULT_VERSION", NEWER)
+    world.resize(3, Release="99.0.0")
+
+    assert world.stack().state.members == members
+    assert list_member_versions(world) == [KNOWN_VERSION] * 3
+    assert world.send_cluster_event(world.member_entries)["Outdated"] == "none"
+
+
 def test_pinned_release_is_not_updated(world: FakeStack) -> None:
     world.resize(3, EtcdVersion=KNOWN_VERSION)
     assert run_refresh_check(world) == AutomationStatus()

@@ -119,15 +119,15 @@ def test_snapshot_in_another_region_is_refused_before_resources_are_created() ->
 @pytest.mark.parametrize(
     ("mirror", "advice"),
     [
-        ("", "set EtcdVersion to 3.7.4"),
+        ("", "set EtcdVersion to 3.7.5"),
         (
-            f"https://mirror.example/etcd-v3.6.17-linux-arm64.tar.gz#sha256={CHECKSUM}",
-            "set EtcdRelease to 3.7.4",
+            f"https://mirror.example/etcd-v3.6.18-linux-arm64.tar.gz#sha256={CHECKSUM}",
+            "set EtcdRelease to 3.7.5",
         ),
     ],
 )
 def test_data_of_newer_etcd_is_refused_before_resources_are_created(mirror: str, advice: str) -> None:
-    with pytest.raises(Refused, match=f"its data is from etcd 3.7.0, too new for 3.6.17: {advice}"):
+    with pytest.raises(Refused, match=f"its data is from etcd 3.7.0, too new for 3.6.18: {advice}"):
         FakeStack(
             settings={"RestoreFrom": SNAPSHOT_URI, "EtcdVersion": "", "EtcdRelease": mirror},
             bucket=BucketWithSnapshot(build_snapshot(version=b"3.7.0")),

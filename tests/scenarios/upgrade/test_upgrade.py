@@ -17,7 +17,7 @@ def test_rolling_upgrade_over_two_minor_versions() -> None:
     world.resize(3, EtcdVersion="3.5.36")
     replacements = {"Replace1": "green", "Replace2": "green", "Replace3": "green"}
     skipping = world.deploy(3, EtcdVersion="3.7.4", **replacements)
-    assert skipping.reason.endswith("replace all members with 3.6.17 first")
+    assert skipping.reason.endswith("replace all members with 3.6.18 first")
     for version in ("3.6.17", "3.7.4"):
         world.etcd.history.clear()
         world.resize(3, EtcdVersion=version, **replacements)

@@ -79,7 +79,27 @@ def test_nothing_is_looked_up_if_etcd_has_another_source(
 
 def test_published_archive_does_not_change_the_container_image() -> None:
     source = choose_etcd_source(EtcdVersion(published={NEWER: CHECKSUMS}), "image", b"", None)
-    assert source.image.endswith(IMAGE_DIGESTS[DEFAULT_VERSION])
+    assert source.image.endswith(IMAGE_DIGESTS["3.6.17"])
+
+
+@pytest.mark.parametrize(("dialect", "version"), [("cloud-init", "3.6.18"), ("ignition", "3.6.17")])
+def test_cluster_gets_the_newest_built_in_release_that_its_dialect_can_install(
+    dialect: str, version: str
+) -> None:
+    world = FakeStack(settings={"Dialect": dialect, "EtcdVersion": ""})
+    world.resize(1)
+    world.resize(3)
+    assert get_member_versions(world) == {version}
+
+
+def test_refused_version_of_the_container_image_names_a_step_with_a_known_digest() -> None:
+    world = FakeStack(settings={"Dialect": "ignition"})
+    world.resize(1, EtcdVersion=f"3.6.10#sha256={'c' * 64}")
+    refused = world.deploy(1, EtcdVersion="3.7.4", Replace1="green")
+    assert refused.reason.endswith("replace all members with 3.6.17 first")
+
+    world.resize(1, EtcdVersion="3.6.17", Replace1="green")
+    assert get_member_versions(world) == {"3.6.17"}
 
 
 @pytest.mark.parametrize(("version", "is_untested"), [(NEWER, False), ("3.99.0", True), ("4.0.0", True)])

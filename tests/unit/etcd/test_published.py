@@ -58,41 +58,41 @@ def github(monkeypatch: pytest.MonkeyPatch) -> FakeGitHub:
 
 
 def test_checksums_are_those_of_linux_archives(github: FakeGitHub) -> None:
-    github.publish("3.7.5")
-    assert fetch_checksums("3.7.5") == {"amd64": AMD64_CHECKSUM, "arm64": ARM64_CHECKSUM}
+    github.publish("3.7.6")
+    assert fetch_checksums("3.7.6") == {"amd64": AMD64_CHECKSUM, "arm64": ARM64_CHECKSUM}
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        (None, "etcd has no release 3.7.5, because there is no https://github.com/"),
+        (None, "etcd has no release 3.7.6, because there is no https://github.com/"),
         ("<html>Sign in</html>", "SHA256SUMS is not a list of SHA-256 checksums"),
-        (f"{AMD64_CHECKSUM}  etcd-v3.7.5-darwin-amd64.zip\n", "SHA256SUMS has no archive for Linux"),
-        (build_checksum_file("3.7.4"), "SHA256SUMS has no archive for Linux"),
+        (f"{AMD64_CHECKSUM}  etcd-v3.7.6-darwin-amd64.zip\n", "SHA256SUMS has no archive for Linux"),
+        (build_checksum_file("3.7.5"), "SHA256SUMS has no archive for Linux"),
     ],
 )
 def test_response_without_linux_archives_is_refused_with_reason(
     github: FakeGitHub, text: str | None, reason: str
 ) -> None:
     if text is not None:
-        github["3.7.5"] = text
+        github["3.7.6"] = text
     with pytest.raises(Unpublished) as refused:
-        fetch_checksums("3.7.5")
+        fetch_checksums("3.7.6")
     assert reason in str(refused.value)
 
 
 def test_only_newer_patch_releases_of_the_same_minor_version_are_looked_for(github: FakeGitHub) -> None:
-    github.publish("3.7.5", "3.7.7", "3.7.10", "3.8.0")
-    assert [*fetch_newer_releases("3.7.4")] == ["3.7.5", "3.7.7"]  # one number may be missing
-    assert github.requested_versions == ["3.7.5", "3.7.6", "3.7.7", "3.7.8", "3.7.9"]
+    github.publish("3.7.6", "3.7.8", "3.7.11", "3.8.0")
+    assert [*fetch_newer_releases("3.7.5")] == ["3.7.6", "3.7.8"]  # one number may be missing
+    assert github.requested_versions == ["3.7.6", "3.7.7", "3.7.8", "3.7.9", "3.7.10"]
 
 
 @pytest.mark.parametrize(
     ("version", "first"),
     [
-        ("3.6.5", "3.6.18"),
-        ("3.6.17", "3.6.18"),
-        ("3.6.19", "3.6.19"),
+        ("3.6.5", "3.6.19"),
+        ("3.6.18", "3.6.19"),
+        ("3.6.20", "3.6.20"),
         ("3.8.2", "3.8.2"),
         ("3.4.23", ""),
         ("", ""),
@@ -111,32 +111,32 @@ def test_lookup_is_cached_for_an_hour_even_after_failure(
     now = 1e9
     monkeypatch.setattr("time.time", lambda: now)
 
-    def look_up_and_count_requests(version: str = "3.7.4") -> tuple[list[str], int]:
+    def look_up_and_count_requests(version: str = "3.7.5") -> tuple[list[str], int]:
         github.requested_versions.clear()
         return [*fetch_newer_releases_cached(version)], len(github.requested_versions)
 
     github.error = URLError("timed out")
     assert [look_up_and_count_requests(), look_up_and_count_requests()] == [([], 1), ([], 0)]
     github.error = None
-    github.publish("3.7.5")
+    github.publish("3.7.6")
     now += 3601
-    assert [look_up_and_count_requests(), look_up_and_count_requests()] == [(["3.7.5"], 3), (["3.7.5"], 0)]
+    assert [look_up_and_count_requests(), look_up_and_count_requests()] == [(["3.7.6"], 3), (["3.7.6"], 0)]
     github.error = HTTPError("", 503, "Unavailable", Message(), None)
     now += 3601
-    assert look_up_and_count_requests() == (["3.7.5"], 3)  # A server error is retried twice.
+    assert look_up_and_count_requests() == (["3.7.6"], 3)  # A server error is retried twice.
 
 
 def test_unreachable_github_is_reported_with_reason(github: FakeGitHub) -> None:
     github.error = URLError("timed out")
     for call in (fetch_checksums, fetch_newer_releases):
         with pytest.raises(Refused, match=r"cannot read https://github\.com/.*timed out.*: try again later"):
-            call("3.7.4")
+            call("3.7.5")
 
 
 def test_health_check_limits_its_search_and_the_next_one_continues(
     github: FakeGitHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clock, versions = FakeClock(), [f"3.7.{patch}" for patch in range(5, 15)]
+    clock, versions = FakeClock(), [f"3.7.{patch}" for patch in range(6, 16)]
 
     def open_slowly(url: str, timeout: float, **_: object) -> io.BytesIO:
         clock.sleep(1)
@@ -148,5 +148,5 @@ def test_health_check_limits_its_search_and_the_next_one_continues(
     github.publish(*versions)
     look_up = health.create_services().find_published_releases
     for count in (3, 6, 9, 10):
-        assert [*look_up("3.7.4")] == [*look_up("3.7.4")] == versions[:count]
+        assert [*look_up("3.7.5")] == [*look_up("3.7.5")] == versions[:count]
         clock.sleep(60)

@@ -27,15 +27,17 @@ DOWNLOAD_URL = "https://github.com/etcd-io/etcd/releases/download"
 @pytest.mark.parametrize(
     ("form", "voters", "version"),
     [
-        ("archive", None, "3.6.17"),
+        ("archive", None, "3.6.18"),
         ("archive", ["3.5.16", "3.5.16"], "3.5.36"),
-        ("archive", ["3.6.5"], "3.6.17"),
-        ("archive", ["3.7.4"], "3.7.4"),
+        ("archive", ["3.6.5"], "3.6.18"),
+        ("archive", ["3.7.4"], "3.7.5"),
         ("archive", ["3.6.17", "3.5.36", ""], "3.5.36"),  # during an upgrade, with a dead member
         ("archive", ["3.4.23"], ""),
         ("archive", ["", ""], ""),
         ("image", None, "3.6.17"),
         ("image", ["3.6.17"], "3.6.17"),
+        ("image", ["3.6.18"], "3.6.17"),
+        ("image", ["3.7.5"], "3.7.4"),
         ("image", ["3.5.33"], ""),
         ("", None, ""),
         ("", ["3.6.17"], ""),

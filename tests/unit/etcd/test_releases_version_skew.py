@@ -41,7 +41,7 @@ def test_a_skew_of_one_minor_upwards_is_allowed(newcomer: str, voters: list[str]
         (
             "3.7.4",
             ["3.5.36", "3.6.17"],
-            "etcd 3.7.4 is more than one minor version above 3.5.36: replace all members with 3.6.17 first",
+            "etcd 3.7.4 is more than one minor version above 3.5.36: replace all members with 3.6.18 first",
         ),
         (
             "3.6.5",
@@ -56,19 +56,19 @@ def test_a_skew_of_one_minor_upwards_is_allowed(newcomer: str, voters: list[str]
         (
             "3.7.4",
             ["3.6.10", "3.6.17"],
-            "etcd 3.7.4 beside 3.6.10 is not supported by etcd: replace all members with 3.6.17 first",
+            "etcd 3.7.4 beside 3.6.10 is not supported by etcd: replace all members with 3.6.18 first",
         ),
         (
             "3.5.36",
             ["3.6.17"],
             (
                 "etcd 3.5.36 is older than the cluster's 3.6.17, and a new member cannot downgrade a cluster"
-                f" ({DOWNGRADE_GUIDE_URL}): use 3.6.17"
+                f" ({DOWNGRADE_GUIDE_URL}): use 3.6.18"
             ),
         ),
         ("3.5.5", ["3.4.23"], "etcd 3.5.5 can lose data in a crash: use 3.5.36"),
-        ("3.6.3", [], "etcd 3.6.3 may not start again after members were replaced: use 3.6.17"),
-        ("3.7.3", ["3.6.17"], "etcd 3.7.3 can panic when it reads the log of an older etcd: use 3.7.4"),
+        ("3.6.3", [], "etcd 3.6.3 may not start again after members were replaced: use 3.6.18"),
+        ("3.7.3", ["3.6.17"], "etcd 3.7.3 can panic when it reads the log of an older etcd: use 3.7.5"),
         (
             "4.0.0",
             ["3.7.5"],
@@ -91,8 +91,8 @@ def test_a_refusal_says_why_and_names_the_next_step(newcomer: str, voters: list[
 @pytest.mark.parametrize(
     ("etcd", "data", "message"),
     [
-        ("3.6.17", "3.7.0", "its data is from etcd 3.7.0, too new for 3.6.17: set EtcdVersion to 3.7.4"),
-        ("3.5.36", "3.6.0", "its data is from etcd 3.6.0, too new for 3.5.36: set EtcdVersion to 3.6.17"),
+        ("3.6.17", "3.7.0", "its data is from etcd 3.7.0, too new for 3.6.17: set EtcdVersion to 3.7.5"),
+        ("3.5.36", "3.6.0", "its data is from etcd 3.6.0, too new for 3.5.36: set EtcdVersion to 3.6.18"),
         ("3.7.4", "3.8.0", "its data is from etcd 3.8.0, too new for 3.7.4: set EtcdVersion to 3.8.0"),
         ("3.6.17", "3.6.0", ""),
         ("3.7.4", "3.6.0", ""),

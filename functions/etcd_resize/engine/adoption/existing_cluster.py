@@ -231,10 +231,11 @@ def _find_version_obstacle(
 def _describe_matching_parameter(stack: ManagedStack, cluster_version: str) -> str:
     """Describe the parameter that gives new members the cluster's minor version, with a checksum if it needs one."""
     settings = stack.settings
-    release = join_version.choose_matching_release(cluster_version)
+    install_method = RENDERERS[settings.dialect].install_method
+    release = join_version.choose_matching_release(cluster_version, install_method)
     if settings.release or settings.image:
         return f"set {'EtcdRelease' if settings.release else 'EtcdImage'} to etcd {release}"
-    install_method = RENDERERS[settings.dialect].install_method
+
     checksum = ""
     if install_method == "archive" and release not in releases.ARCHIVE_CHECKSUMS:
         architecture = releases.substitute_architecture_in_url("{arch}", stack.stored_settings.architecture)

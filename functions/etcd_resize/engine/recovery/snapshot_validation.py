@@ -14,6 +14,7 @@ from etcd_resize.cloudformation.properties import Settings
 from etcd_resize.cloudformation.schemas import MAX_CLUSTER_SIZE
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
+from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery.patroni import PatroniCluster, PatroniHandling
@@ -139,6 +140,7 @@ class RestoreSources:
             volume_gib=settings.volume_gib,
             version=self.version,
             version_parameter=version_parameter,
+            install_method=RENDERERS[settings.dialect].install_method,
             user=settings.user,
             secret=settings.secret,
             can_log_in_by_certificate=settings.tls_settings is not None and settings.client_cert_auth,

@@ -61,9 +61,12 @@ def describe_token_conflict(new: NewEtcd, versions: Collection[str]) -> str:
     )
 
 
-def choose_matching_release(cluster_version: str) -> str:
+def choose_matching_release(cluster_version: str, install_method: str) -> str:
     """Choose a release of the cluster's minor version: the newest one with a built-in checksum, or else its own."""
-    return releases.find_newer_patch_release(cluster_version, releases.ARCHIVE_CHECKSUMS) or cluster_version
+    newest = releases.find_newest_release_of_series(cluster_version, install_method)
+    if newest not in releases.ARCHIVE_CHECKSUMS:
+        return cluster_version
+    return releases.find_newer_patch_release(cluster_version, [newest]) or cluster_version
 
 
 def describe_release_parameter(release: str, install_method: str, checksum: str) -> str:
