@@ -205,19 +205,28 @@ def _choose_role(
     """
     choice = service_roles.choose_service_role(role, "", stack, {})
     arn = choice.role or (stack.options.get("RoleARN", "") if stack else "")
-    is_outdated = role and role.arn == arn and role.revision < service_roles.get_minimum_role_revision()
+    uses_role = role and role.arn == arn
 
     if not (stack or role):
         raise _build_missing_role_error(account, name)
-    if is_outdated:
+    if role and uses_role and _needs_role_update(role):
         raise CommandError(
             "the environment needs the service role and the operators' policies of this release. To update the role"
             f" first, run {roles.ROLE_COMMAND}"
         )
 
+    if role and uses_role and role.is_outdated:
+        echo(f"Warning: {roles.describe_outdated_role(role)}.")
     if choice.remark:
         echo(service_roles.format_no_role_warning(None, choice.remark))
     return arn, choice.parameters
+
+
+def _needs_role_update(role: roles.ServiceRole) -> bool:
+    """Return whether the environment would not work with this role. An older default role cannot read sam's bucket."""
+    if role.prefix == DEFAULT_PREFIX:
+        return role.is_outdated
+    return role.revision < service_roles.get_minimum_role_revision()
 
 
 def _build_missing_role_error(account: Account, name: str) -> CommandError:

@@ -10,10 +10,9 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
-from etcd_resize_cli.cloud.iam.roles import ServiceRole
+from etcd_resize_cli.cloud.iam.roles import ServiceRole, get_bundled_role_revision
 from etcd_resize_cli.deployment import terraform
 from etcd_resize_cli.deployment.drift import Drift
-from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
 from tests.support.account.fake_account import FakeAccount
 
@@ -24,7 +23,7 @@ TERRAFORM_STACK_PARAMETERS = {
     "PermissionsBoundary": "arn:boundary",
 }
 STACK = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", TERRAFORM_STACK_PARAMETERS, {})
-ROLE = ServiceRole("arn:role", "arn:boundary", service_roles.get_minimum_role_revision(), "arn:roles")
+ROLE = ServiceRole("arn:role", "arn:boundary", get_bundled_role_revision(), "arn:roles")
 
 
 @pytest.mark.parametrize(

@@ -25,14 +25,13 @@ from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.deployment import sam_environment
 from etcd_resize_cli.deployment.checks import preflight
-from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.samconfig import writer
 from playground.host.tools import ROOT
 from scripts.history import LATEST_RELEASE, read_release_files
 from tests.support.checkout.sam_settings import read_with_sam
 
 SHIPPED = (ROOT / "samconfig.toml").read_text(encoding="utf-8")
-ROLE = ServiceRole("arn:role", "arn:boundary", service_roles.get_minimum_role_revision(), "arn:roles")
+ROLE = ServiceRole("arn:role", "arn:boundary", roles.get_bundled_role_revision(), "arn:roles")
 PREFIX_ROLE = replace(ROLE, prefix="orders")
 DEFAULT_ROLE = replace(ROLE, prefix="etcd")
 DEFAULT_ROLE_BUCKET = "etcd-etcd-resize-123456789012-eu-west-1"
