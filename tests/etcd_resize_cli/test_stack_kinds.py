@@ -14,8 +14,8 @@ from etcd_resize.model.bridge import INSTALL_BRIDGE_COMMAND
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY, StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import get_stack, identify_stack
+from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
 from etcd_resize_cli.cloud.resource_inventory import StackResource
-from etcd_resize_cli.deployment.roles.service_roles import get_minimum_role_revision
 from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE
 from etcd_resize_cli.repair.stack.missing_resources import recreate_resources, remove_resources_from_template
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
@@ -90,7 +90,7 @@ def has_put_template(account: FakeAccount) -> bool:
 
 def add_service_role(account: FakeAccount) -> None:
     """Add a role whose boundary the stack lacks, so that a deployment begins with an update of its own."""
-    account.iam.add_service_role(revision=str(get_minimum_role_revision()), boundary=BOUNDARY, stack="arn")
+    account.iam.add_service_role(revision=str(get_bundled_role_revision()), boundary=BOUNDARY, stack="arn")
 
 
 def fail_operation(stack: StackRecord, status: str, reason: str = "it has failed") -> None:

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
 from etcd_resize_cli.cloud.s3 import uploads
-from etcd_resize_cli.deployment.roles import role_stacks, service_roles
+from etcd_resize_cli.deployment.roles import role_stacks
 from etcd_resize_cli.samconfig.files import read_environments
 from playground.host.tools import ROOT
 from tests.support.account.clusters import add_cluster
@@ -30,7 +31,7 @@ def _enter_clone(account: FakeAccount, tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.chdir(tmp_path)
     FILE.write_text(SHIPPED, encoding="utf-8")
     Path("template.yaml").touch()
-    revision = service_roles.get_minimum_role_revision()
+    revision = get_bundled_role_revision()
     existing = {"": roles.ServiceRole("arn:role", "arn:boundary", revision, "arn:roles")}
 
     def create_role(*arguments: Any) -> roles.ServiceRole:

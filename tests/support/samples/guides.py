@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 from etcd_resize_cli.cloud.iam import roles
-from etcd_resize_cli.deployment.roles import service_roles
+from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
 from playground.host.tools import ROOT
 from tests.support.account.fake_account import FakeAccount
 from tests.support.checkout.doc_pages import read_command_blocks
@@ -34,9 +34,7 @@ def enter_empty_folder() -> Iterator[None]:
 
 def save_settings(command: str) -> str:
     """Run ``samconfig --save`` in a new clone. The fake account deploys no template, so the role is supplied."""
-    role = roles.ServiceRole(
-        "arn:role", "arn:boundary", service_roles.get_minimum_role_revision(), "arn:roles"
-    )
+    role = roles.ServiceRole("arn:role", "arn:boundary", get_bundled_role_revision(), "arn:roles")
     with enter_empty_folder(), patch.object(roles, "find_service_role", return_value=role):
         for name in ("samconfig.toml", "template.yaml"):
             shutil.copy(ROOT / name, name)

@@ -15,7 +15,7 @@ from rich.console import Console
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.iam import roles
-from etcd_resize_cli.cloud.iam.roles import ServiceRole
+from etcd_resize_cli.cloud.iam.roles import ServiceRole, get_bundled_role_revision
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.roles import role_stacks, service_roles
 from etcd_resize_cli.deployment.roles.service_roles import (
@@ -32,7 +32,7 @@ BOUNDARY_ARN = "arn:aws:iam::000000000000:policy/etcd-resize-functions"
 ROLE = ServiceRole(
     "arn:aws:iam::000000000000:role/etcd-resize",
     BOUNDARY_ARN,
-    service_roles.get_minimum_role_revision(),
+    get_bundled_role_revision(),
     "arn:aws:cloudformation:eu-west-1:000000000000:stack/etcd-resize-role/1",
 )
 CUSTOM_ROLE_ARN = "arn:aws:iam::000000000000:role/deployer"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli.deployment.roles.service_roles import get_minimum_role_revision
+from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
 from tests.support.account import stack_kinds
 from tests.support.account.fake_account import FakeAccount
 
@@ -26,7 +26,7 @@ LINES = [
 def add_default_role(account: FakeAccount) -> None:
     role_stack = account.cloudformation.add_stack("etcd-resize-role", template={"Resources": {}})
     account.iam.add_service_role(
-        revision=str(get_minimum_role_revision()), boundary=BOUNDARY, stack=role_stack.id
+        revision=str(get_bundled_role_revision()), boundary=BOUNDARY, stack=role_stack.id
     )
 
 
