@@ -124,7 +124,7 @@ class Grant:
 
 
 def parse_denied_call(failure: StackFailure) -> DeniedCall | None:
-    """Return the call that a failure reports as denied by a role or its boundary, or None for any other failure."""
+    """Return the call that a failure reports as denied by CloudFormation's role or a boundary, or else None."""
     message = " ".join(failure.message.split())
     advice = look_up_advice(message)
 
@@ -133,7 +133,11 @@ def parse_denied_call(failure: StackFailure) -> DeniedCall | None:
         if (cause := _parse_cause(message[match.end() :])) is None:
             return None
         call = DeniedCall((action,), resource.rstrip(".,:"), caller, cause)
-        return call if call.is_from_function or (advice and advice.suspects_outdated_role) else None
+        if (
+            call.is_from_function
+        ):  # Its own role comes with the stack, and its message has the remedy for that.
+            return None if cause == Cause.ROLE else call
+        return call if advice and advice.suspects_outdated_role else None
 
     if not failure.top_stack_id:
         return None

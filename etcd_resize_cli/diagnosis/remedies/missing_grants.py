@@ -29,6 +29,12 @@ POLICIES_PARAMETER = "ManagedPolicyArns"
 BROAD_GRANT_WARNING = (
     "This grant also reaches resources of other workloads, because IAM cannot tell them apart."
 )
+_NAMED_SERVICES = ("route53:", "s3:", "secretsmanager:")
+"""The services whose resources outside its prefix a role can list in its parameters."""
+_NAMED_RESOURCE_HINT = (
+    "If a parameter of the stack names this bucket, secret or domain, no grant is needed: add it to the role instead"
+    " (docs/reference/security.md#extend-the-service-role)."
+)
 _PURPOSE = "check the service role"
 
 
@@ -120,6 +126,8 @@ class MissingGrants:
         return f"An administrator must add {grant} to {target} ({MISSING_PERMISSION_PAGE}{section})."
 
     def _list_precautions(self, call: DeniedCall) -> list[str]:
+        if call.is_from_function and self.role.prefix and call.actions[0].startswith(_NAMED_SERVICES):
+            return [_NAMED_RESOURCE_HINT]
         if call.is_from_function or call.cause != Cause.ROLE:
             return []
 

@@ -401,3 +401,17 @@ def test_previous_role_is_called_outdated_but_blocks_no_existing_stack(
         )
     assert "Next:" not in account.run("etcd-resize status").stdout
     assert account.run("etcd-resize resize 5 --yes").exit_status == 0
+
+
+def test_missing_object_of_a_function_is_no_reason_for_a_grant(account: FakeAccount) -> None:
+    add_role(account, "etcd")
+    denial = 's3:ListBucket on resource: "arn:aws:s3:::mine" because no identity-based policy allows it'
+    add_failed_creation(account, "Custom::EtcdSettings", format_denial(denial, "etcd-ProviderRole-1A"))
+    assert "administrator must add" not in account.run("etcd-resize why").stdout
+
+
+def test_bucket_outside_the_prefix_leads_to_the_parameters_of_the_role(account: FakeAccount) -> None:
+    add_role(account, "etcd")
+    denial = 's3:GetObject on resource: "arn:aws:s3:::mine/a" because no permissions boundary allows it'
+    add_failed_creation(account, "Custom::EtcdSettings", format_denial(denial, "etcd-ProviderRole-1A"))
+    assert "security.md#extend-the-service-role" in account.run("etcd-resize why").stdout
