@@ -97,12 +97,14 @@ class ServiceRole:
 
 
 def describe_outdated_role(role: ServiceRole) -> Problem:
-    """Return the problem of a role that suffices for the existing stacks, although this release has a newer one."""
+    """Return the problem of a role that suffices for the existing stacks, although this release has a newer one.
+
+    The problem has no command, because the update is not the next step for a stack that works.
+    """
     return Problem(
         "outdated",
         f"the service role {role.name} is outdated, so AWS may deny the creation of a stack or of a new resource",
         f"have an administrator run {ROLE_COMMAND}",
-        ROLE_COMMAND,
     )
 
 

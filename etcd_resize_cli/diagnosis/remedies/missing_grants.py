@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from botocore.exceptions import ClientError
 
@@ -174,7 +174,8 @@ def build_grant_finding(account: Account, stack: Stack, missing: MissingGrants) 
     """Return a finding with the commands that end the denials, or None if no command is known to help."""
     role = missing.role
     if role.is_outdated:
-        return Finding.from_problem(roles.describe_outdated_role(role), Severity.WARNING)
+        problem = replace(roles.describe_outdated_role(role), command=roles.ROLE_COMMAND)
+        return Finding.from_problem(problem, Severity.WARNING)
 
     actions: tuple[Action, ...] = ()
     with denials.skip_on_error(_PURPOSE):

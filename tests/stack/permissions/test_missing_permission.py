@@ -120,12 +120,9 @@ def test_why_leads_out_of_denials_by_the_default_role_its_boundary_and_a_deny_st
     # These edits stand for an AWS that reads three of the role's statements otherwise than we expect.
     edit_resource(role_template, "Cluster", "aws:RequestTag/etcd-resize:prefix", "aws:RequestTag/unexpected")
     edit_resource(role_template, "Boundary", f"{FUNCTION_ACTION},", "")
-    edit_resource(
-        role_template,
-        "Denials",
-        "[ec2:AssociateIamInstanceProfile,",
-        "[ec2:RunInstances, ec2:AssociateIamInstanceProfile,",
-    )
+    statements = "\n        Statement:\n"
+    deny_statement = "          - {Effect: Deny, Action: 'ec2:RunInstances', Resource: '*'}\n"
+    edit_resource(role_template, "Denials", statements, statements + deny_statement)
     computer.add_program(find_aws_cli())
     run("pip install .", "etcd-resize role", f"! {format_creation_command(world)}")
 
@@ -145,7 +142,7 @@ def test_why_leads_out_of_denials_by_the_default_role_its_boundary_and_a_deny_st
             run(*update_from_clone, f"{deploy[0]} || true")
         elif "#lift-a-deny-statement" in explanation:
             remedies.append("deny")
-            edit_resource(role_template, "Denials", "[ec2:RunInstances, ", "[")
+            edit_resource(role_template, "Denials", deny_statement, "")
             run(*update_from_clone, f"{deploy[0]} || true")
         else:
             remedies.append("grant")
