@@ -33,7 +33,7 @@ _NAMED_SERVICES = ("route53:", "s3:", "secretsmanager:")
 """The services whose resources outside its prefix a role can list in its parameters."""
 _NAMED_RESOURCE_HINT = (
     "If a parameter of the stack names this bucket, secret or domain, no grant is needed: add it to the role instead"
-    " (docs/reference/security.md#extend-the-service-role)."
+    " (docs/reference/security.md#name-what-lies-outside-the-prefix)."
 )
 _PURPOSE = "check the service role"
 

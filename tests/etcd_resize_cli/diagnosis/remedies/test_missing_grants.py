@@ -414,4 +414,4 @@ def test_bucket_outside_the_prefix_leads_to_the_parameters_of_the_role(account: 
     add_role(account, "etcd")
     denial = 's3:GetObject on resource: "arn:aws:s3:::mine/a" because no permissions boundary allows it'
     add_failed_creation(account, "Custom::EtcdSettings", format_denial(denial, "etcd-ProviderRole-1A"))
-    assert "security.md#extend-the-service-role" in account.run("etcd-resize why").stdout
+    assert "security.md#name-what-lies-outside-the-prefix" in account.run("etcd-resize why").stdout
