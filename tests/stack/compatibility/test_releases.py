@@ -192,7 +192,7 @@ def test_stack_updates_with_the_service_role_and_the_boundary_of_the_last_releas
     shell.deploy(["etcd-resize deploy ClusterSize=2"])
     assert (playground.describe_stack(world.stack) or {})["RoleARN"] == role["RoleArn"]
     assert machines.items() < world.fingerprint_machines().items()
-    assert "service role" not in shell.run_commands(["etcd-resize status"])
+    assert "can fail for lack of permissions" not in shell.run_commands(["etcd-resize status"])
     world.delete()
 
 
