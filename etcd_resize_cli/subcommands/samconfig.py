@@ -173,7 +173,8 @@ def _describe_move_to_bucket_of_sam() -> str:
     return (
         f"Removed {BUCKET_KEY}. sam now uploads to its own bucket, from which sam delete removes no files. Keep the"
         " old bucket, because stacks still use it.\n"
-        "The role is up to date. Before an operator or a pipeline deploys this file, update their policies:\n"
+        "The role is up to date. Before an operator or a pipeline deploys this file, update their policies. Print"
+        " each like this:\n"
         f"  {role_command} --policy deploy\n"
         "If sam has no bucket in this region yet, an administrator must run the first sam deploy, which creates it."
     )

@@ -353,7 +353,7 @@ def test_save_moves_each_environment_of_0_20_to_the_bucket_of_sam(run: Run, file
 
     _, printed, notes = run("--save", "--config-file", file.name, stack=stack, role=DEFAULT_ROLE)
 
-    assert re.search(r"update their policies:\n  etcd-resize .*role .*--policy deploy", printed)
+    assert re.search(r"update their policies.*\n  etcd-resize .*role .*--policy deploy", printed)
     assert "s3_bucket" not in parse_settings(file.read_text())
     assert "the environment dev still has s3_bucket" in notes
 
