@@ -50,7 +50,7 @@ PINNED = {
     "SubnetIds": "a,b,c",
     "ImageId": events.IMAGE_ID,
     "InstanceType": "t4g.small",
-    "EtcdVersion": "3.5.36",
+    "EtcdVersion": "3.5.37",
     "QuotaBackendBytes": str(2 * GIB),
     "RestoreFrom": "",
     "ExistingEndpoints": "",
@@ -71,7 +71,7 @@ class PipelineStack(FakeStack):
     def __init__(self, file: Mapping[str, str]) -> None:
         super().__init__(existing=OLD_MEMBERS if file["ExistingEndpoints"] else {})
         self.instances.image_names = IMAGE_NAMES
-        self.etcd.versions = {member.id: "3.5.36" for member in self.etcd.members}
+        self.etcd.versions = {member.id: "3.5.37" for member in self.etcd.members}
         self.parameters, self._placements = dict(PINNED), list[tuple[str, str]]()
         if uri := file["RestoreFrom"]:
             self.bucket.restorations[uri] = RestoreSnapshot(uri, "0" * 64, 1000, revision=50)

@@ -40,7 +40,7 @@ ARGUMENTS = {
     "deploy": ["--yes", "--dry-run", "--yes VolumeSize=40"],
     "resize": ["2 --yes"],
     "replace": ["--all --yes", "etcd-1 --zone eu-west-1b --yes"],
-    "upgrade": ["3.5.36 --yes"],
+    "upgrade": ["3.5.37 --yes"],
     "adopt": ["--yes"],
     "delete": ["--yes"],
     "etcdctl": ["get a"],
@@ -331,7 +331,7 @@ def test_failed_nested_stack_is_not_created_again_outside_its_parent() -> None:
         ("resize 2 --dry-run", {"ClusterSize": "2"}),
         ("deploy VolumeSize=40", {"VolumeSize": "40"}),
         ("replace --all VolumeSize=40", {"VolumeSize": "40"}),
-        ("upgrade 3.5.36", {"EtcdVersion": "3.5.36"}),
+        ("upgrade 3.5.37", {"EtcdVersion": "3.5.37"}),
     ],
 )
 def test_change_of_a_nested_stack_says_what_to_set_in_the_parent(

@@ -43,7 +43,7 @@ class MinorVersion:
 MINOR_VERSIONS = {
     (3, 4): MinorVersion(newest=(3, 4, 45)),
     (3, 5): MinorVersion(
-        newest=(3, 5, 36),
+        newest=(3, 5, 37),
         # https://github.com/etcd-io/etcd/pull/13908, and after it https://github.com/etcd-io/etcd/pull/14733
         first_safe=(3, 5, 6),
         known_bug="can lose data in a crash",
@@ -298,6 +298,10 @@ ARCHIVE_CHECKSUMS: dict[str, dict[str, str]] = {
     "3.6.14": {
         "amd64": "ffe840ff9295808e88cce2794a18a5ac87f12a5203c8314d0bf6aa119b41bac5",
         "arm64": "fa1b80565ee6fc2df1ae6f57a508b221f3ecc7d591c317c581cd8281b0842b3e",
+    },
+    "3.5.37": {
+        "amd64": "0efac60d0d5546b1745a52856fd7d3317b1485a2b5f4abbed0f45a2d39cd8974",
+        "arm64": "36cb9db788a32623dcdd2695d2f69eed46ea308907e00d37fe057710bf841aa0",
     },
     "3.5.36": {
         "amd64": "2733753e388c044b178290dd35fb1263f919254b882f602425848b8c13b54e6d",

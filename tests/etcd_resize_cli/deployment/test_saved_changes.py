@@ -88,7 +88,7 @@ def test_change_is_saved(cluster: SimulatedCluster, line: str, added: dict[str, 
 def test_upgrade_saves_the_version_and_names_the_replacement(cluster: SimulatedCluster) -> None:
     write_environment(LISTED)
 
-    output = run(cluster, "upgrade 3.5.36")
+    output = run(cluster, "upgrade 3.5.37")
 
     assert read_parameters()["EtcdVersion"] == cluster.stack.parameters["EtcdVersion"]
     assert "AutomaticReplacement" not in FILE.read_text(encoding="utf-8")

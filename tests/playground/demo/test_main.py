@@ -21,7 +21,7 @@ from tests.support.processes.etcd import require_etcd
 pytestmark = pytest.mark.usefixtures("own_signals")
 
 CHECKSUM = f"#sha256={'5c63' * 16}"
-ETCD_VERSIONS = [f"3.5.36{CHECKSUM}", f"3.6.17{CHECKSUM}", f"3.7.4{CHECKSUM}"]
+ETCD_VERSIONS = [f"3.5.37{CHECKSUM}", f"3.6.17{CHECKSUM}", f"3.7.4{CHECKSUM}"]
 
 
 def test_options_are_parsed_and_have_defaults() -> None:
@@ -92,10 +92,10 @@ def test_upgrade_replaces_all_members_for_each_version_at_the_final_size() -> No
 @pytest.mark.parametrize(
     ("available", "path"),
     [
-        ("3.7.4 3.6.17 3.5.36 3.5.16 3.4.23", "3.5.16 3.5.36 3.6.17 3.7.4"),
+        ("3.7.4 3.6.17 3.5.37 3.5.16 3.4.23", "3.5.16 3.5.37 3.6.17 3.7.4"),
         ("3.4.23 3.5.16 3.5.30", "3.5.16 3.5.30"),
         ("3.7.4 3.5.16 3.4.23", "3.4.23 3.5.16"),
-        ("3.7.4 3.5.36", "3.7.4"),
+        ("3.7.4 3.5.37", "3.7.4"),
     ],
 )
 def test_the_longest_upgrade_that_skips_no_version_is_chosen(available: str, path: str) -> None:

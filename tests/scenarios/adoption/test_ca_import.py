@@ -71,7 +71,7 @@ def test_nothing_is_imported_while_another_member_is_left(joined: FakeStack, *, 
 
 def test_nothing_is_imported_if_a_late_check_fails(migrated: FakeStack) -> None:
     migrated.unreachable_url_parts = ("",)
-    assert_refused_without_changing_keys(migrated, "cannot reach", ExistingEndpoints="", EtcdVersion="3.5.36")
+    assert_refused_without_changing_keys(migrated, "cannot reach", ExistingEndpoints="", EtcdVersion="3.5.37")
 
 
 def test_overwritten_object_is_not_imported(migrated: FakeStack) -> None:

@@ -47,7 +47,7 @@ def read_refusal(world: FakeStack, **settings: str) -> str:
         ("3.4.23", DEBIAN_13, "", PINNED_3_4),
         ("3.4.23", "hardened", "", PINNED_3_4),
         ("3.6.17", DEBIAN_13, INSTALLS_PACKAGE, "3.6.18"),
-        ("3.5.16", DEBIAN_12, INSTALLS_PACKAGE, "3.5.36"),
+        ("3.5.16", DEBIAN_12, INSTALLS_PACKAGE, "3.5.37"),
     ],
 )
 def test_other_minor_version_is_refused_with_a_parameter_that_works(
@@ -59,7 +59,7 @@ def test_other_minor_version_is_refused_with_a_parameter_that_works(
 
 
 @pytest.mark.parametrize(
-    ("version", "advised"), [("3.6.5", "3.6.17"), ("3.5.16", "3.5.36"), ("3.4.23", "3.4.23")]
+    ("version", "advised"), [("3.6.5", "3.6.17"), ("3.5.16", "3.5.37"), ("3.4.23", "3.4.23")]
 )
 def test_matching_container_image_is_one_with_a_known_digest_if_possible(version: str, advised: str) -> None:
     assert choose_matching_release(version, "image") == advised
@@ -72,7 +72,7 @@ def test_matching_container_image_is_one_with_a_known_digest_if_possible(version
         ("3.5.16", DEBIAN_13, {"BaseUserData": INSTALLS_PACKAGE}),
         ("3.5.16", "hardened", {}),
         ("3.4.23", DEBIAN_13, {"EtcdVersion": "distribution"}),
-        ("3.4.23", DEBIAN_13, {"EtcdVersion": "3.5.36"}),
+        ("3.4.23", DEBIAN_13, {"EtcdVersion": "3.5.37"}),
     ],
 )
 def test_same_or_requested_minor_version_joins(version: str, image: str, settings: dict[str, str]) -> None:
@@ -92,7 +92,7 @@ def test_image_with_its_own_etcd_needs_an_explicit_version() -> None:
 
 @pytest.mark.parametrize(
     ("requested", "image"),
-    [("", DEBIAN_13), ("distribution", DEBIAN_13), ("distribution", "hardened"), ("3.5.36", DEBIAN_13)],
+    [("", DEBIAN_13), ("distribution", DEBIAN_13), ("distribution", "hardened"), ("3.5.37", DEBIAN_13)],
 )
 def test_3_4_and_3_5_with_passwords_are_refused(requested: str, image: str) -> None:
     world = prepare_join("3.4.23", image, has_passwords=True)
@@ -102,7 +102,7 @@ def test_3_4_and_3_5_with_passwords_are_refused(requested: str, image: str) -> N
 
 
 def test_joined_stack_gets_warnings_and_can_leave() -> None:
-    world = prepare_join("3.5.36", has_passwords=True)
+    world = prepare_join("3.5.37", has_passwords=True)
     world.send_settings_event("Create")
     world.create_cluster(1)
     world.etcd.versions |= {member.id: "3.4.23" for member in world.etcd.members[:3]}
@@ -121,9 +121,9 @@ def test_upgrade_of_an_own_3_4_cluster_is_refused_only_while_authentication_is_e
     world.etcd.root = User("root", "secret")
     world.send_settings_event(ClusterSize="2")
     with pytest.raises(Refused, match="disable authentication for the upgrade"):
-        world.send_settings_event(EtcdVersion="3.5.36")
+        world.send_settings_event(EtcdVersion="3.5.37")
     world.etcd.root = None
-    world.send_settings_event(EtcdVersion="3.5.36")
+    world.send_settings_event(EtcdVersion="3.5.37")
 
 
 def test_v2_clients_are_refused_with_an_option_that_keeps_the_others() -> None:

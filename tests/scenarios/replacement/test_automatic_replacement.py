@@ -344,7 +344,7 @@ def test_refresh_does_not_change_etcd_minor_version(fleet: OutdatedCluster, sett
         in fleet.run_refresh_check(hours=1).step_text
     )
     assert fleet.stacks.updates == []
-    fleet.set_parameters(**{name: text.replace("3.6.17", "3.5.36") for name, text in settings.items()})
+    fleet.set_parameters(**{name: text.replace("3.6.17", "3.5.37") for name, text in settings.items()})
     fleet.run_refresh_check()
     assert fleet.stacks.updates == [{"AutomaticReplacement": "1-all"}]
 

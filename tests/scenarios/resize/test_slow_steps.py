@@ -21,7 +21,7 @@ def select_members(*numbers: int) -> dict[str, str]:
 
 @pytest.mark.parametrize(("profile", "size"), list_slow_cases(in_ci=("8GiB", 3)))
 def test_all_members_are_replaced_and_upgraded_in_one_update(profile: str, size: int) -> None:
-    world = create_slow_stack(size, PROFILES[profile], EtcdVersion="3.5.36", Tls="on")
+    world = create_slow_stack(size, PROFILES[profile], EtcdVersion="3.5.37", Tls="on")
     world.resize(size, EtcdVersion="3.6.17", **select_members(*range(1, size + 1)))
     assert [world.etcd.versions[member.id] for member in world.etcd.members] == ["3.6.17"] * size
     assert count_writes(world) == 2

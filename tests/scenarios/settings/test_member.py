@@ -204,7 +204,7 @@ def test_member_gets_etcd_version_compatible_with_cluster() -> None:
     with pytest.raises(Refused, match=r"^etcd-2 cannot join: etcd 3.6.17 beside 3.5.16"):
         world.send_member_event(IDENTITY)
     world.send_settings_event(EtcdVersion="")
-    assert "/etcd-v3.5.36-linux-arm64.tar.gz?signed=" in world.render_user_data(IDENTITY)
+    assert "/etcd-v3.5.37-linux-arm64.tar.gz?signed=" in world.render_user_data(IDENTITY)
 
 
 @pytest.mark.parametrize("made_up", ["etcd-Member1-ABC-Member-1RXMQ5GKK8CDT", str(IDENTITY)])

@@ -23,7 +23,7 @@ GIB = 1024**3
 X86_IMAGE = "ami-00000000000000086"
 MIRROR = f"https://mirror.example/etcd-v3.5.30-linux-arm64.tar.gz#sha256={'0' * 64}"
 BAD_VALUES = [
-    ({"EtcdVersion": "3.5.36"}, "set EtcdVersion=3.6.17", "upgrade 3.6.17"),
+    ({"EtcdVersion": "3.5.37"}, "set EtcdVersion=3.6.17", "upgrade 3.6.17"),
     ({"EtcdVersion": "distribution"}, "set EtcdVersion=3.6.17", "deploy EtcdVersion="),
     ({"EtcdRelease": MIRROR}, 'set EtcdRelease="", or point', "deploy EtcdRelease= EtcdVersion="),
     ({"InstanceType": "t3.large"}, "set InstanceType=t4g.small, or", "deploy InstanceType=t4g.large"),
@@ -88,7 +88,7 @@ def test_value_that_release_0_8_has_deployed_warns_and_is_not_refused(
 
 def test_one_bad_value_cannot_replace_another(world: FakeStack) -> None:
     store_properties(world, EtcdVersion="3.5.33")
-    assert world.deploy(2, EtcdVersion="3.5.36").reason.endswith(": set EtcdVersion=3.6.17")
+    assert world.deploy(2, EtcdVersion="3.5.37").reason.endswith(": set EtcdVersion=3.6.17")
 
 
 def test_image_of_another_architecture_is_refused_with_an_instance_type_that_fits(world: FakeStack) -> None:
@@ -111,7 +111,7 @@ def test_distribution_is_accepted_if_the_user_data_may_install_another_etcd(worl
 
 
 def test_rollback_to_a_bad_value_warns_and_is_not_refused(world: FakeStack) -> None:
-    warnings = world.roll_back_settings(world.settings | {"EtcdVersion": "3.5.36"})["Warnings"]
+    warnings = world.roll_back_settings(world.settings | {"EtcdVersion": "3.5.37"})["Warnings"]
     assert "etcd-resize upgrade 3.6.17" in warnings
 
 

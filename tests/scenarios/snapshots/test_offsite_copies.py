@@ -78,7 +78,7 @@ def test_a_new_cluster_does_not_take_an_authority_that_is_not_json_for_an_empty_
 
 
 def test_a_snapshot_is_copied_with_the_parameters_of_its_stack() -> None:
-    world = create_stack_with_copy_bucket(Domain="db.internal", EtcdVersion="3.5.36")
+    world = create_stack_with_copy_bucket(Domain="db.internal", EtcdVersion="3.5.37")
     world.create_cluster(1)
     world.send_settings_event(EtcdVersion="")
     taken = run_snapshot_action(world)["Snapshot"]

@@ -51,11 +51,11 @@ def test_snapshot_with_different_revision_or_key_count_is_reported(
     ("written_by", "configured", "version"),
     [
         ("3.6.14", EtcdVersion(), "3.6.14"),
-        ("3.5.16", EtcdVersion(), "3.5.36"),
-        ("3.4.45", EtcdVersion(), "3.5.36"),
-        ("3.4.45", EtcdVersion("3.4.45", "ab" * 32), "3.5.36"),  # The archives of 3.4 have no etcdutl.
+        ("3.5.16", EtcdVersion(), "3.5.37"),
+        ("3.4.45", EtcdVersion(), "3.5.37"),
+        ("3.4.45", EtcdVersion("3.4.45", "ab" * 32), "3.5.37"),  # The archives of 3.4 have no etcdutl.
         ("3.9.1", EtcdVersion("3.9.2", USER_CHECKSUM), "3.9.2"),
-        ("", EtcdVersion(), "3.5.36"),
+        ("", EtcdVersion(), "3.5.37"),
         ("3.7.9", EtcdVersion("3.7.9", USER_CHECKSUM), "3.7.9"),
         ("3.6.17", EtcdVersion("3.7.9", USER_CHECKSUM), "3.6.17"),
     ],

@@ -14,7 +14,7 @@ from tests.support.fakes.stacks.stack import FakeStack
 def test_rolling_upgrade_over_two_minor_versions() -> None:
     """During the upgrade, the cluster has members of two versions, which no join rule may refuse."""
     world = FakeStack()
-    world.resize(3, EtcdVersion="3.5.36")
+    world.resize(3, EtcdVersion="3.5.37")
     replacements = {"Replace1": "green", "Replace2": "green", "Replace3": "green"}
     skipping = world.deploy(3, EtcdVersion="3.7.4", **replacements)
     assert skipping.reason.endswith("replace all members with 3.6.18 first")
@@ -46,10 +46,10 @@ def test_upgraded_members_stay_if_the_update_fails_after_the_old_ones_have_left(
     assert world.list_member_names() == ["etcd-1", "etcd-2"]
 
 
-def create_v2_cluster(version: str = "3.5.36") -> FakeStack:
+def create_v2_cluster(version: str = "3.5.37") -> FakeStack:
     """Create three members that serve the v2 API, with ``version`` as the etcd version for new members."""
     world = FakeStack()
-    world.resize(3, EtcdVersion="3.5.36", Replacements=" ".join(["blue"] * 8))
+    world.resize(3, EtcdVersion="3.5.37", Replacements=" ".join(["blue"] * 8))
     world.send_settings_event(EtcdVersion=version)
     world.etcd.serves_v2 = True
     return world
@@ -58,8 +58,8 @@ def create_v2_cluster(version: str = "3.5.36") -> FakeStack:
 @pytest.mark.parametrize(
     ("stored", "change"),
     [
-        ("3.5.36", {"EtcdVersion": "3.6.17"}),
-        ("3.5.36", {"EtcdVersion": "3.7.4", "AutomaticReplacement": "1-2"}),
+        ("3.5.37", {"EtcdVersion": "3.6.17"}),
+        ("3.5.37", {"EtcdVersion": "3.7.4", "AutomaticReplacement": "1-2"}),
         ("3.6.17", {"AutomaticReplacement": "1-all"}),
         ("3.6.17", {"ClusterSize": "4"}),
     ],
@@ -78,8 +78,8 @@ def test_upgrade_is_refused_while_a_member_serves_the_v2_api(stored: str, change
 @pytest.mark.parametrize(
     ("stored", "change"),
     [
-        ("3.5.36", {"AutomaticReplacement": "1-all"}),
-        ("3.5.36", {"EtcdVersion": "3.5.33", "ClusterSize": "5"}),
+        ("3.5.37", {"AutomaticReplacement": "1-all"}),
+        ("3.5.37", {"EtcdVersion": "3.5.33", "ClusterSize": "5"}),
         ("3.6.17", {"AutomaticReplacement": "1-2"}),
     ],
     ids=["all members", "another patch release", "healing"],
@@ -92,7 +92,7 @@ def test_other_changes_only_warn_of_the_v2_api(stored: str, change: dict[str, st
 def test_rollback_is_not_refused_for_the_v2_api() -> None:
     world = create_v2_cluster("3.6.17")
     were = dict(world.settings)
-    world.send_settings_event(EtcdVersion="3.5.36")
+    world.send_settings_event(EtcdVersion="3.5.37")
     assert world.roll_back_settings(were)["Warnings"] == "none"
 
 

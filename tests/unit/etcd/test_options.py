@@ -61,7 +61,7 @@ def test_option_replaces_the_built_in_value(dialect: str) -> None:
 
 def test_renamed_option_survives_an_upgrade() -> None:
     options = parse_etcd_options("experimental-compaction-batch-limit=5")
-    assert build_option_variables(options, "3.5.36") == (("ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT", "5"),)
+    assert build_option_variables(options, "3.5.37") == (("ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT", "5"),)
     assert build_option_variables(options, "3.7.4") == (("ETCD_COMPACTION_BATCH_LIMIT", "5"),)
 
 

@@ -28,10 +28,10 @@ DOWNLOAD_URL = "https://github.com/etcd-io/etcd/releases/download"
     ("form", "voters", "version"),
     [
         ("archive", None, "3.6.18"),
-        ("archive", ["3.5.16", "3.5.16"], "3.5.36"),
+        ("archive", ["3.5.16", "3.5.16"], "3.5.37"),
         ("archive", ["3.6.5"], "3.6.18"),
         ("archive", ["3.7.4"], "3.7.5"),
-        ("archive", ["3.6.17", "3.5.36", ""], "3.5.36"),  # during an upgrade, with a dead member
+        ("archive", ["3.6.17", "3.5.37", ""], "3.5.37"),  # during an upgrade, with a dead member
         ("archive", ["3.4.23"], ""),
         ("archive", ["", ""], ""),
         ("image", None, "3.6.17"),
@@ -64,7 +64,7 @@ def test_archive_has_checksums_for_all_architectures() -> None:
         f"{DOWNLOAD_URL}/v3.6.17/etcd-v3.6.17-linux-{{arch}}.tar.gz",
         tuple(ARCHIVE_CHECKSUMS["3.6.17"].values()),
     )
-    assert choose_etcd_source(EtcdVersion("3.6.17"), "archive", b"", ["3.5.36"]) == EtcdSource(
+    assert choose_etcd_source(EtcdVersion("3.6.17"), "archive", b"", ["3.5.37"]) == EtcdSource(
         "3.6.17", release=archive
     )
     assert len(archive.checksums) == len(releases.ARCHITECTURES)
@@ -119,7 +119,7 @@ def test_host_named_like_etcd_package_is_not_mistaken_for_it(line: bytes) -> Non
             None,
             "set EtcdVersion=3.6.99#sha256=... with the checksum from the release's SHA256SUMS",
         ),
-        ("3.5.36", "image", None, "3.5.36#sha256=... with the checksum from the digest of quay.io/coreos/etcd:v3.5.36"),
+        ("3.5.37", "image", None, "3.5.37#sha256=... with the checksum from the digest of quay.io/coreos/etcd:v3.5.37"),
         ("", "archive", ["3.8.2"], "the cluster runs etcd 3.8, and no sha256 of its releases is known"),
         ("3.6.17", "", None, "EtcdVersion 3.6.17 does not work with this Dialect"),
     ],
@@ -143,7 +143,7 @@ def test_corruption_check_stays_off_where_a_restart_can_raise_a_false_alarm(vers
         ("3.5.10", ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true")),
         ("3.7.4", ("ETCD_FEATURE_GATES", "CompactHashCheck=true")),
         ("3.6.0", ("ETCD_FEATURE_GATES", "CompactHashCheck=true")),
-        ("3.5.36", ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true")),
+        ("3.5.37", ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true")),
         ("", ("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true")),
     ],
 )

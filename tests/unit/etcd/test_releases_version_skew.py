@@ -36,22 +36,22 @@ def test_a_skew_of_one_minor_upwards_is_allowed(newcomer: str, voters: list[str]
         (
             "3.7.4",
             ["3.5.16"],
-            "etcd 3.7.4 is more than one minor version above 3.5.16: replace all members with 3.5.36 first",
+            "etcd 3.7.4 is more than one minor version above 3.5.16: replace all members with 3.5.37 first",
         ),
         (
             "3.7.4",
-            ["3.5.36", "3.6.17"],
-            "etcd 3.7.4 is more than one minor version above 3.5.36: replace all members with 3.6.18 first",
+            ["3.5.37", "3.6.17"],
+            "etcd 3.7.4 is more than one minor version above 3.5.37: replace all members with 3.6.18 first",
         ),
         (
             "3.6.5",
             ["3.5.25", "3.5.30"],
-            "etcd 3.6.5 beside 3.5.25 could bring removed members back: replace all members with 3.5.36 first",
+            "etcd 3.6.5 beside 3.5.25 could bring removed members back: replace all members with 3.5.37 first",
         ),
         (
             "3.5.16",  # a distribution's package, in the middle of an upgrade
-            ["3.5.36", "3.6.17"],
-            "etcd 3.6.17 beside 3.5.16 could bring removed members back: use 3.5.36",
+            ["3.5.37", "3.6.17"],
+            "etcd 3.6.17 beside 3.5.16 could bring removed members back: use 3.5.37",
         ),
         (
             "3.7.4",
@@ -59,14 +59,14 @@ def test_a_skew_of_one_minor_upwards_is_allowed(newcomer: str, voters: list[str]
             "etcd 3.7.4 beside 3.6.10 is not supported by etcd: replace all members with 3.6.18 first",
         ),
         (
-            "3.5.36",
+            "3.5.37",
             ["3.6.17"],
             (
-                "etcd 3.5.36 is older than the cluster's 3.6.17, and a new member cannot downgrade a cluster"
+                "etcd 3.5.37 is older than the cluster's 3.6.17, and a new member cannot downgrade a cluster"
                 f" ({DOWNGRADE_GUIDE_URL}): use 3.6.18"
             ),
         ),
-        ("3.5.5", ["3.4.23"], "etcd 3.5.5 can lose data in a crash: use 3.5.36"),
+        ("3.5.5", ["3.4.23"], "etcd 3.5.5 can lose data in a crash: use 3.5.37"),
         ("3.6.3", [], "etcd 3.6.3 may not start again after members were replaced: use 3.6.18"),
         ("3.7.3", ["3.6.17"], "etcd 3.7.3 can panic when it reads the log of an older etcd: use 3.7.5"),
         (
@@ -92,7 +92,7 @@ def test_a_refusal_says_why_and_names_the_next_step(newcomer: str, voters: list[
     ("etcd", "data", "message"),
     [
         ("3.6.17", "3.7.0", "its data is from etcd 3.7.0, too new for 3.6.17: set EtcdVersion to 3.7.5"),
-        ("3.5.36", "3.6.0", "its data is from etcd 3.6.0, too new for 3.5.36: set EtcdVersion to 3.6.18"),
+        ("3.5.37", "3.6.0", "its data is from etcd 3.6.0, too new for 3.5.37: set EtcdVersion to 3.6.18"),
         ("3.7.4", "3.8.0", "its data is from etcd 3.8.0, too new for 3.7.4: set EtcdVersion to 3.8.0"),
         ("3.6.17", "3.6.0", ""),
         ("3.7.4", "3.6.0", ""),

@@ -197,7 +197,7 @@ def test_other_options_are_accepted_as_flags_and_variables(instance: FakeBoothoo
     ("version", "switch", "interval"),
     [
         (
-            "3.5.36",
+            "3.5.37",
             {"ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED": "true"},
             "ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_TIME",
         ),

@@ -161,7 +161,7 @@ def test_a_release_that_is_too_new_is_refused_before_it_joins() -> None:
     ) == [
         (
             "refuse: m9 cannot join: etcd 3.6.5 beside 3.5.16 could bring removed members back:"
-            " replace all members with 3.5.36 first"
+            " replace all members with 3.5.37 first"
             " (EtcdVersion selects the version of new members, unless EtcdRelease or EtcdImage does)"
         )
     ]

@@ -15,7 +15,7 @@ LINES = [
     "deploy --dry-run",
     "resize 2 --yes",
     "replace --all --yes",
-    "upgrade 3.5.36 --yes",
+    "upgrade 3.5.37 --yes",
     "delete --yes",
     "samconfig",
     "terraform",

@@ -18,7 +18,7 @@ EXCUSED = shared.EXCUSED_EVERYWHERE | dict.fromkeys(
 )
 """The parameters that the state machine does not draw, each with the reason."""
 
-ETCD_VERSIONS = ("3.5.36", "3.6.17", "3.7.4")
+ETCD_VERSIONS = ("3.5.37", "3.6.17", "3.7.4")
 """One release of each minor version whose checksum is built in."""
 
 SETTING_VALUES = {
