@@ -39,6 +39,7 @@ RELEASED_COMMITS = {
     "0.17.0": "2abe8237c5e3d9031f89a1baccf9b1c6894b8132",
     "0.18.0": "cf60e6aca322e2725ec67682f6e6674a67054f16",
     "0.19.0": "e1c52d70bad2662b5e32e0f1641baaab6a4211d9",
+    "0.20.0": "8a64e388ea1083206482d93c0258feb93ca56d4c",
 }
 """The commit of each release, the oldest first. The repository has no tags."""
 LATEST_RELEASE = list(RELEASED_COMMITS)[-1]
