@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 import yaml
 
-from etcd_resize.model.bridge import INSTALL_BRIDGE_COMMAND
+from etcd_resize.model.previous_release import INSTALL_PREVIOUS_COMMAND
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY, StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import get_stack, identify_stack
@@ -584,7 +584,7 @@ def assert_old_stack_is_refused(account: FakeAccount, line: str) -> None:
     terminal = run(account, line)
 
     assert terminal.exit_status == 1, (line, terminal.output)
-    assert terminal.output.count(INSTALL_BRIDGE_COMMAND) == 1, (line, terminal.output)
+    assert terminal.output.count(INSTALL_PREVIOUS_COMMAND) == 1, (line, terminal.output)
     assert MARK not in terminal.output, line
     assert list_changes(account) == [], line
 
@@ -612,7 +612,7 @@ def test_old_stack_is_refused_whatever_has_failed(status: str) -> None:
 
     for line in ("status", "deploy --yes", "resize 2 --yes", "repair --yes", "delete --yes"):
         assert_old_stack_is_refused(cluster.account, line)
-    assert run(cluster.account, "why").output.count(INSTALL_BRIDGE_COMMAND) == 1
+    assert run(cluster.account, "why").output.count(INSTALL_PREVIOUS_COMMAND) == 1
 
 
 @pytest.mark.parametrize("line", ["deploy --yes", "delete --yes"])
@@ -656,7 +656,7 @@ def test_why_advises_the_bridge_for_a_nested_stack_although_cloudformation_has_l
     for line in ("why", f"why --stack {NESTED_NAME}"):
         output = run(account, line).output
         assert f"the stack {NESTED_NAME} is older than release 0.19" in output
-        assert INSTALL_BRIDGE_COMMAND in output
+        assert INSTALL_PREVIOUS_COMMAND in output
     assert_old_stack_is_refused(account, f"resize 5 --stack {NESTED_NAME}")
 
 
