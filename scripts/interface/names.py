@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, TypeAlias
 
 from playground.host.tools import ROOT
-from scripts.interface.files import FileContents, load_template
+from scripts.interface.files import FileContents, join_makefiles, load_template
 
 MAIN_TEMPLATE_NAME = "template.yaml"
 KINDS_BY_TYPE_SUFFIX = {
@@ -164,7 +164,7 @@ def _extract_make_script_and_sam_entries(files: FileContents) -> InterfaceNames:
 
     The entries have the format of promised.txt.
     """
-    makefile = files["Makefile"]
+    makefile = join_makefiles(files)
     lines = [f"make target {name}" for name in re.findall(r"(?m)^([a-z][a-z-]*):", makefile)]
     lines += [f"make variable {name}" for name in re.findall(r"\b[A-Z_]+\b", makefile)]
     lines += [f"script file {path}" for path in files if path.startswith("scripts/")]

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 
 from playground.host.tools import ROOT
 from tests.support.checkout.doc_pages import DOC_PAGES, read_command_blocks, read_commands_inline
+from tests.support.checkout.makefile import MAKEFILE
 
 UNTESTED_COMMANDS = {
     "aws cloudformation continue-update-rollback": "the playground's KMS denies no request, so no rollback gets stuck",
@@ -45,7 +46,6 @@ INLINE_COMMAND_PREFIXES = (
 )
 """The prefixes by which commands are recognized in running text."""
 TEST_SOURCES = [path.read_text(encoding="utf-8") for path in (ROOT / "tests").rglob("*.py")]
-MAKEFILE = (ROOT / "Makefile").read_text(encoding="utf-8")
 CI_SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
 
 

@@ -20,6 +20,7 @@ from etcd_resize_cli.subcommands.parsers import split_program_arguments
 from playground.__main__ import _build_parser
 from playground.host.tools import ROOT
 from tests.support.checkout import doc_pages
+from tests.support.checkout.makefile import MAKEFILE
 from tests.support.samples import SAMPLE_PATTERN
 
 PAGES = [ROOT / page for page in doc_pages.DOC_PAGES]
@@ -59,7 +60,7 @@ def find_commands(*words: str) -> list[tuple[str, str]]:
     return [(page, match[1]) for page, line in iter_command_lines() if (match := pattern.search(line))]
 
 
-MAKE_TARGETS = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
+MAKE_TARGETS = set(re.findall(r"^([a-z-]+):", MAKEFILE, re.MULTILINE))
 MAKE_VARIABLES = {
     "ACCOUNT",
     "OPTIONS",

@@ -38,7 +38,7 @@ class Computer:
             (self.programs / name).symlink_to(str(shutil.which(name)))
         self.install_script("uname", "echo Linux")
         shutil.copytree(ROOT / "scripts/tools", self.clone / "scripts/tools")
-        for name in ("Makefile", "requirements", "scripts/sam.sh", "scripts/etcd-resize.sh"):
+        for name in ("Makefile", "requirements", "scripts/make", "scripts/sam.sh", "scripts/etcd-resize.sh"):
             (self.clone / name).symlink_to(ROOT / name)
         script = self.clone / "scripts/tools/bootstrap.sh"
         script.write_text(script.read_text().replace("/usr/bin", str(self.programs)))

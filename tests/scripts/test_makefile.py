@@ -11,6 +11,7 @@ import pytest
 import yaml
 
 from playground.host.tools import ROOT
+from tests.support.checkout.makefile import MAKEFILE
 
 
 def run_make(*targets: str) -> str:
@@ -29,8 +30,7 @@ def test_everyday_targets_fit_on_one_screen() -> None:
 
 
 def test_long_list_has_every_target() -> None:
-    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
-    assert list_all_targets() == {*re.findall(r"(?m)^([a-z-]+):", makefile)}
+    assert list_all_targets() == {*re.findall(r"(?m)^([a-z-]+):", MAKEFILE)}
 
 
 def read_weekly_matrix(job: str) -> dict[str, list[str]]:
