@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.added_resources import list_added_resources
-from etcd_resize_cli.cloud.cloudformation.releases import get_release, is_earlier_release
-from etcd_resize_cli.cloud.cloudformation.stacks import Stack, fetch_processed_template
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session.account import Account
 
 EDITED_TEMPLATE_PAGE = "docs/guides/deployment-tools.md#edit-the-template"
@@ -23,15 +21,6 @@ def find_replacement_obstacle(account: Account, stack: Stack) -> str:
         )
 
     if added := list_added_resources(account, stack):
-        # A later release may have added these resources, so its number is the better explanation.
-        deployed = get_release(fetch_processed_template(account, stack.id))
-        bundled = get_release(release_files.load_template())
-        if is_earlier_release(bundled, deployed):
-            return (
-                f"{stack.name} has release {deployed}, and cannot return to release {bundled}, which this command"
-                " deploys. Install the newer etcd-resize"
-            )
-
         preparation = "" if stack.was_created else "run etcd-resize delete, "  # sam does not do that itself.
         return (
             f"this command's template would remove resources from {stack.name} that it does not"

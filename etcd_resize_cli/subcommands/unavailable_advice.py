@@ -101,7 +101,7 @@ class _CommandMarker:
 
         if identified.kind.is_foreign:
             return stacks.describe_foreign_stack(identified)
-        if identified.needs_bridge:
+        if identified.needs_previous_command:
             return releases.describe_old_stack(self._name)
         if current.status not in self._obstacles:
             self._obstacles[current.status] = find_replacement_obstacle(self._account, current)

@@ -64,7 +64,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if failures and stack.kind in {StackKind.PARENT, StackKind.OWN_TEMPLATE}:
         report += f"\n\nNote that {describe_foreign_stack(stack)}"
     # CloudFormation can reject the update of such a stack before any function runs, and even without an event.
-    for old_name in _list_stacks_before_bridge(account, stack):
+    for old_name in _list_old_stacks(account, stack):
         report += f"\n\nNote that {describe_old_stack(old_name)}"
     print_text(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
@@ -74,22 +74,22 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     ):
         print_text(bucket_notice)
 
-    known_stack = stack if _is_supported_project_stack(stack) else None
+    known_stack = stack if _can_be_diagnosed(stack) else None
     if advice := fetch_advice(account, name, options.format_target(), printed=report, stack=known_stack):
         print_text(f"\n{advice}")
     return 0
 
 
-def _is_supported_project_stack(stack: Stack) -> bool:
+def _can_be_diagnosed(stack: Stack) -> bool:
     """Return whether the stack is known to have the template of a release that this command can diagnose."""
     is_project = stack.kind in {StackKind.PROJECT, StackKind.NESTED}
-    return is_project and not stack.needs_bridge and stack.status != StackStatus.REVIEW_IN_PROGRESS
+    return is_project and stack.has_readable_report and stack.status != StackStatus.REVIEW_IN_PROGRESS
 
 
-def _list_stacks_before_bridge(account: Account, stack: Stack) -> list[str]:
-    """Return the names of those among a stack and its nested clusters that are older than the bridge."""
+def _list_old_stacks(account: Account, stack: Stack) -> list[str]:
+    """Return the names of those among a stack and its nested clusters that are older than the previous release."""
     nested = (get_identified_stack(account, name) for name in stack.nested_clusters)
-    return [cluster.name for cluster in (stack, *nested) if cluster and cluster.needs_bridge]
+    return [cluster.name for cluster in (stack, *nested) if cluster and cluster.needs_previous_command]
 
 
 def _describe_way_out(account: Account, stack: Stack) -> str:

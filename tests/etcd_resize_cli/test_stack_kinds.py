@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 import yaml
 
-from etcd_resize.model.previous_release import INSTALL_PREVIOUS_COMMAND
+from etcd_resize.model.previous_release import INSTALL_PREVIOUS_COMMAND, PREVIOUS_RELEASE_NAME
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import REPAIR_METADATA_KEY, StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import get_stack, identify_stack
@@ -234,7 +234,7 @@ def test_each_subcommand_treats_a_stack_of_the_latest_release_like_a_current_one
 
 
 @pytest.mark.parametrize("line", ["deploy --yes", "deploy --yes ClusterSize=1", "resize 1 --yes"])
-@pytest.mark.parametrize("release", list_releases(since="0.19.0"))
+@pytest.mark.parametrize("release", list_releases(since=stack_kinds.PREVIOUS_RELEASE))
 def test_upgrade_and_shrink_of_an_earlier_release_are_not_refused(release: str, line: str) -> None:
     cluster = stack_kinds.create_released_stack(release, size=2)
     stack_kinds.add_declared_resources(cluster.stack)
@@ -562,21 +562,22 @@ def test_status_calls_a_deleted_stack_by_its_name(account: FakeAccount) -> None:
     assert run(account, f"status --stack {stack.id}").stdout.startswith("etcd has no cluster now.")
 
 
-# --- Stacks that are older than the bridge ---
+# --- Stacks that are older than the previous release ---
 
 OLD_RELEASES = [
-    pytest.param(release, marks=() if release in {"0.2.0", "0.18.0"} else pytest.mark.long)
+    pytest.param(release, marks=() if release in {"0.2.0", "0.18.0", "0.19.0"} else pytest.mark.long)
     for release in list_releases(since="0.1.0")
-    if release not in list_releases(since="0.19.0")
+    if release not in list_releases(since=stack_kinds.PREVIOUS_RELEASE)
 ]
-"""The releases before the bridge. Two stand for those without the resource ``Settings``, and those with it."""
+"""The releases that are too old. Three stand for those without ``Settings``, with it, and with a readable report."""
+RELEASES_WITH_REPORT = list_releases(since="0.19.0")
 LINES_FOR_ANY_RELEASE = {"why", "connect", "snapshot --list", "status --parameters"}
 LINES_WITHOUT_REFUSAL = {*LINES_FOR_ANY_RELEASE, "list", "logs etcd-1 --saved", "vpc"}
 
 
 def create_old_stack() -> SimulatedCluster:
     cluster = stack_kinds.create_project_stack()
-    cluster.stack.template = stack_kinds.build_template_of_release("0.18.0")
+    cluster.stack.template = stack_kinds.build_template_of_release("0.19.0")
     return cluster
 
 
@@ -600,7 +601,8 @@ def test_each_subcommand_refuses_an_old_stack_unless_it_needs_no_function(releas
         elif line in LINES_FOR_ANY_RELEASE:
             terminal = run(cluster.account, line)
             assert terminal.exit_status == 0, (line, terminal.output)
-            assert cluster.account.list_requests("invoke") == [], line
+            reads_report = line == "why" and release in RELEASES_WITH_REPORT
+            assert bool(cluster.account.list_requests("invoke")) == reads_report, line
 
 
 @pytest.mark.parametrize(
@@ -616,9 +618,9 @@ def test_old_stack_is_refused_whatever_has_failed(status: str) -> None:
 
 
 @pytest.mark.parametrize("line", ["deploy --yes", "delete --yes"])
-def test_old_stack_whose_creation_was_rolled_back_needs_no_bridge(line: str) -> None:
+def test_old_stack_whose_creation_was_rolled_back_needs_no_other_command(line: str) -> None:
     cluster = stack_kinds.create_failed_stack("ROLLBACK_COMPLETE")
-    cluster.stack.template = stack_kinds.build_template_of_release("0.18.0")
+    cluster.stack.template = stack_kinds.build_template_of_release("0.19.0")
 
     terminal = run(cluster.account, line)
 
@@ -633,7 +635,8 @@ def test_old_stack_is_refused_although_its_template_cannot_be_read(line: str) ->
 
 
 @pytest.mark.parametrize(
-    ("release", "published_version", "exit_status"), [("0.18.0", "1.0.0", 1), ("0.19.0", "0.1.0", 0)]
+    ("release", "published_version", "exit_status"),
+    [("0.19.0", "1.0.0", 1), (stack_kinds.PREVIOUS_RELEASE, "0.1.0", 0)],
 )
 def test_version_under_which_the_user_has_published_the_template_does_not_count(
     release: str, published_version: str, exit_status: int
@@ -646,7 +649,7 @@ def test_version_under_which_the_user_has_published_the_template_does_not_count(
     assert run(cluster.account, "snapshot").exit_status == exit_status
 
 
-def test_why_advises_the_bridge_for_a_nested_stack_although_cloudformation_has_left_no_event(
+def test_why_advises_the_previous_command_for_a_nested_stack_although_cloudformation_has_left_no_event(
     account: FakeAccount,
 ) -> None:
     parent = stack_kinds.add_parent_stack(account)
@@ -655,18 +658,24 @@ def test_why_advises_the_bridge_for_a_nested_stack_although_cloudformation_has_l
 
     for line in ("why", f"why --stack {NESTED_NAME}"):
         output = run(account, line).output
-        assert f"the stack {NESTED_NAME} is older than release 0.19" in output
+        assert f"the stack {NESTED_NAME} is older than release {PREVIOUS_RELEASE_NAME}" in output
         assert INSTALL_PREVIOUS_COMMAND in output
     assert_old_stack_is_refused(account, f"resize 5 --stack {NESTED_NAME}")
 
 
 @pytest.mark.parametrize("release", OLD_RELEASES)
-def test_list_shows_an_old_stack_with_its_release_and_the_advice(release: str) -> None:
-    (row,) = json.loads(run(stack_kinds.create_released_stack(release).account, "list --json").stdout)
+def test_list_shows_an_old_stack_with_its_health_or_else_the_advice(release: str) -> None:
+    account = stack_kinds.create_released_stack(release).account
 
-    declared = "0.4.0" if release == "0.5.0" else release
-    assert (row["release"], row["health"]) == (declared, "unknown")
-    assert "is older than release 0.19" in json.dumps(row["diagnosis"])
+    terminal = run(account, "list --json")
+
+    (row,) = json.loads(terminal.stdout)
+    assert row["release"] == ("0.4.0" if release == "0.5.0" else release)
+    if release in RELEASES_WITH_REPORT:
+        assert (terminal.exit_status, row["health"]) == (0, "healthy")
+    else:
+        assert (row["health"], account.list_requests("invoke")) == ("unknown", [])
+        assert f"is older than release {PREVIOUS_RELEASE_NAME}" in json.dumps(row["diagnosis"])
 
 
 def test_snapshot_is_restored_into_a_new_stack_beside_an_old_one() -> None:

@@ -28,7 +28,7 @@ def fetch_advice(
     """Diagnose a stack, and return its top finding and the next step. Return ``default_step`` if that fails.
 
     ``options`` has the user's global options. A finding that is part of the ``printed`` text is not repeated. Pass the
-    ``stack`` only if ``get_project_stack`` would return it now.
+    ``stack`` only if it was just identified as a stack of the project, and has a readable health report.
     """
     denials.warn_about_skipped_steps()
     try:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any
 
+from etcd_resize.model.previous_release import PREVIOUS_RELEASE_NAME
 from etcd_resize_cli.cloud.cloudformation.stacks import parse_template_body
 from playground.host.tools import ROOT
 from scripts.history import read_release_files
@@ -17,6 +18,8 @@ from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.checkout.templates import TEMPLATE, load_template
 from tests.support.fakes.recovery.recovery_steps import create_stack
 
+PREVIOUS_RELEASE = f"{PREVIOUS_RELEASE_NAME}.0"
+"""The oldest release whose stacks the command manages."""
 TOPIC_TYPE = "AWS::SNS::Topic"
 PLACEHOLDER_TYPE = "AWS::CloudFormation::WaitConditionHandle"
 PARENT_ID = "arn:aws:cloudformation:eu-west-1:123456789012:stack/platform/1"

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.cloudformation import added_resources
 from etcd_resize_cli.cloud.cloudformation.added_resources import (
     NESTED_TEMPLATE_PATTERNS,
     RETIRED_RESOURCES,
@@ -26,10 +27,10 @@ TEMPLATE_NAMES = ("template.yaml", *NESTED_TEMPLATE_PATTERNS, "role.yaml", "pref
 
 @cache
 def read_released_templates() -> list[tuple[str, str, dict[str, Any]]]:
-    """Return the release, the name and the content of each template of each release since 0.19."""
+    """Return the release, the name and the content of each template of each release that can be updated."""
     return [
         (release, name, parse_template_body(text))
-        for release in list_releases(since="0.19.0")
+        for release in list_releases(since=stack_kinds.PREVIOUS_RELEASE)
         for name, text in read_release_files(release).items()
         if name in TEMPLATE_NAMES
     ]
@@ -70,10 +71,13 @@ def test_resource_with_a_similar_name_belongs_to_the_user(logical_id: str) -> No
     assert not is_declared(logical_id, "template.yaml")
 
 
-@pytest.mark.parametrize(("release", "is_refused"), [("0.19.0", False), (read_version(), True)])
+@pytest.mark.parametrize(
+    ("release", "is_refused"), [(stack_kinds.PREVIOUS_RELEASE, False), (read_version(), True)]
+)
 def test_resource_with_a_retired_name_belongs_to_the_user_after_the_update(
-    release: str, *, is_refused: bool
+    monkeypatch: pytest.MonkeyPatch, release: str, *, is_refused: bool
 ) -> None:
+    monkeypatch.setattr(added_resources, "RETIRED_RESOURCES", {"HealthLog"})
     cluster = stack_kinds.create_project_stack()
     cluster.stack.template = stack_kinds.build_template_of_release(release)
     stack_kinds.add_resource(cluster.stack, "HealthLog", "AWS::Logs::LogGroup")
@@ -84,11 +88,11 @@ def test_resource_with_a_retired_name_belongs_to_the_user_after_the_update(
     assert ("HealthLog" in terminal.output) == is_refused
 
 
-def test_resource_of_a_later_release_is_not_blamed_on_the_user() -> None:
+def test_resource_of_a_later_release_is_not_removed() -> None:
     cluster = stack_kinds.create_edited_stack()
     cluster.stack.template = stack_kinds.build_template_of_release("99.0.0")
 
     error = cluster.account.run("etcd-resize deploy --yes").error
 
-    assert "has release 99.0.0" in error
-    assert "edited template" not in error
+    assert "would remove resources" in error
+    assert not cluster.account.list_requests("create_change_set")

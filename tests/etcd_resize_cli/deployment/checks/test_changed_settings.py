@@ -13,19 +13,17 @@ import pytest
 from etcd_resize.cloudformation.schemas import list_settings_problems
 from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment.release_template import evaluate_settings_properties
-from scripts.history import extract_release, list_releases
+from scripts.history import LATEST_RELEASE, extract_release, list_releases
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
 from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.account.stack_kinds import PREVIOUS_RELEASE
 from tests.support.fakes.stacks.stack import FakeStack
 
 ODD_PARAMETERS = {"AutoCompactionRetention": "1", "VolumeSize": "8", "QuotaBackendBytes": str(8 * 1024**3)}
 PRINT_ACCEPTED_CHANGES = """
 import json, sys
-try:
-    from etcd_resize.cloudformation.schemas import RESOURCE_SCHEMAS, parse_properties
-except ImportError:  # Release 0.19 has another layout.
-    from etcd_resize.cloudformation.request import RESOURCE_SCHEMAS, parse_properties
+from etcd_resize.cloudformation.schemas import RESOURCE_SCHEMAS, parse_properties
 from etcd_resize.errors import InvalidRequest
 
 known = RESOURCE_SCHEMAS["Custom::EtcdSettings"][0].keys()
@@ -99,18 +97,10 @@ def test_odd_value_hides_no_new_problem() -> None:
     assert "AutoCompactionRetention" not in error
 
 
-@pytest.mark.parametrize(
-    ("release", "command", "is_refused"),
-    [
-        ("0.19.0", "replace --all", True),
-        ("99.0.0", "replace --all", False),
-        ("edited", "replace --all", False),
-        ("edited", "deploy", True),
-    ],
-)
-def test_only_the_checks_of_known_functions_apply(release: str, command: str, *, is_refused: bool) -> None:
-    terminal = create_account(release).run(f"etcd-resize {command} AutoCompactionRetention=1 --dry-run")
-    assert terminal.exit_status == int(is_refused), terminal.output
+def test_changed_setting_is_refused_for_a_stack_of_the_previous_release() -> None:
+    account = create_account(LATEST_RELEASE)
+    error = account.run("etcd-resize replace --all AutoCompactionRetention=1 --dry-run").error
+    assert "must have a unit" in error
 
 
 def test_unreadable_template_blocks_nothing() -> None:
@@ -119,7 +109,7 @@ def test_unreadable_template_blocks_nothing() -> None:
     assert account.run("etcd-resize replace --all AutoCompactionRetention=1 --dry-run").exit_status == 0
 
 
-@pytest.mark.parametrize("release", list_releases(since="0.19.0"))
+@pytest.mark.parametrize("release", list_releases(since=PREVIOUS_RELEASE))
 def test_released_functions_refuse_what_the_command_refuses(release: str, tmp_path: Path) -> None:
     defaults = evaluate_settings_properties(release_files.load_template(), "etcd", {})
     values = [
