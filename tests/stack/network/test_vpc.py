@@ -127,7 +127,9 @@ def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """In release 0.4, the S3 endpoint is a resource of the stack, and the subnet decides on public addresses."""
-    release, bridge = (build_release(number, playground, tmp_path / number) for number in ("0.4.0", "0.19.0"))
+    release, release_0_19, release_0_20 = (
+        build_release(number, playground, tmp_path / number) for number in ("0.4.0", "0.19.0", "0.20.0")
+    )
     playground.delete_s3_endpoint()
     world = new_world(playground, "third")
     subnet, *_ = playground.nat_subnet_ids  # Release 0.4 calls AWS from this subnet.
@@ -137,8 +139,8 @@ def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     deployment = playground.deploy("third", parameters, template=release.template)
     assert deployment.ok, deployment.reason
 
-    for changes in ({}, {"Members": "green"}):
-        updated = playground.deploy("third", {"ClusterSize": "1", **changes}, template=bridge.template)
+    for step, changes in ((release_0_19, {}), (release_0_19, {"Members": "green"}), (release_0_20, {})):
+        updated = playground.deploy("third", {"ClusterSize": "1", **changes}, template=step.template)
         assert updated.ok, updated.reason
 
     updated = playground.deploy("third", {"ClusterSize": "1", "Members": "blue"})

@@ -449,7 +449,7 @@ def test_each_role_has_boundary_and_shared_policies() -> None:
 
 
 def test_everything_that_launches_or_changes_a_member_waits_for_the_settings() -> None:
-    """Otherwise, an update that skips the bridge could change it before ``Settings`` refuses."""
+    """Otherwise, an update that skips a release could change it before ``Settings`` refuses."""
     for name in ("NetworkDefaults", "Cluster", "Watch", *(f"Member{number}" for number in range(1, 8))):
         assert "Settings" in find_dependencies(TEMPLATE, name)
 

@@ -16,14 +16,14 @@ from etcd_resize.errors import (
 from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.records import State
 from etcd_resize.resources.rollbacks import check_change_allowed_unless_rollback
-from etcd_resize.resources.settings.bridge import (
-    check_update_does_not_skip_bridge,
-    find_settings_of_refused_old_stack,
-)
 from etcd_resize.resources.settings.handler import (
     handle_settings_resource,
     repeat_stored_response,
     roll_back_settings_only,
+)
+from etcd_resize.resources.settings.older_releases import (
+    check_update_skips_no_release,
+    find_settings_of_refused_old_stack,
 )
 
 
@@ -33,7 +33,7 @@ def store_settings_and_initialize_state(services: Services, request: Request, bu
     ``Custom::EtcdSettings`` is the first resource in every deployment. An Update is therefore refused here if the
     stored state is missing. A Create also sends the first sample of the health metric.
     """
-    check_update_does_not_skip_bridge(services, request)
+    check_update_skips_no_release(services, request)
     if stored := find_settings_of_refused_old_stack(services, request):
         return repeat_stored_response(services, request, stored)
 

@@ -1,4 +1,4 @@
-"""Test the refusal of an update that skips the bridge, or that would leave members with old agents."""
+"""Test that a stack updates only from the previous minor release, or from its own."""
 
 from __future__ import annotations
 
@@ -11,12 +11,20 @@ from etcd_resize.cloudformation.properties import SETTINGS_RESOURCE_TYPE
 from etcd_resize.cloudformation.response import name_stack_in_reason
 from etcd_resize.cloudformation.stored_settings import hash_properties
 from etcd_resize.errors import Refused
-from etcd_resize.model.previous_release import INSTALL_PREVIOUS_COMMAND
+from etcd_resize.model.formats.versions import parse_release_number
+from etcd_resize.model.previous_release import (
+    INSTALL_PREVIOUS_COMMAND,
+    PREVIOUS_RELEASE_COMMIT,
+    PREVIOUS_RELEASE_NAME,
+)
+from scripts.history import RELEASED_COMMITS
+from scripts.release import read_version
 from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.stack import FakeStack
 
-BRIDGE = "0.20.0"
+PREVIOUS = f"{PREVIOUS_RELEASE_NAME}.0"
 CURRENT = events.SETTINGS["Release"]
+REFUSAL = f"a release before {PREVIOUS_RELEASE_NAME},"
 SETTINGS_KEY = f"{events.STATE_PREFIX}/settings.json"
 BORROWER_ID = events.STACK_ID.replace("stack/etcd/", "stack/more/")
 BORROWER_PREFIX = "etcd/stacks/more"
@@ -28,6 +36,18 @@ def create_stack(release: str) -> FakeStack:
     return world
 
 
+def test_constants_name_the_last_release_of_the_previous_minor_version() -> None:
+    minor_version = parse_release_number(read_version())[:2]
+    *_, release = (number for number in RELEASED_COMMITS if parse_release_number(number)[:2] < minor_version)
+
+    assert release.rpartition(".")[0] == PREVIOUS_RELEASE_NAME
+    assert RELEASED_COMMITS[release][:8] == PREVIOUS_RELEASE_COMMIT
+
+    # The history must not lack the release before this one.
+    major, minor = minor_version
+    assert minor == 0 or parse_release_number(release)[:2] == (major, minor - 1)
+
+
 @pytest.mark.parametrize("release", ["0.3.0", "0.9.0", "0.19.0"])
 def test_direct_update_is_refused_and_its_rollback_writes_nothing(release: str) -> None:
     world = create_stack(release)
@@ -36,7 +56,7 @@ def test_direct_update_is_refused_and_its_rollback_writes_nothing(release: str) 
     world.bucket.s3.objects[SETTINGS_KEY] = json.dumps(stored).encode()
     objects, instances, digest = dict(world.bucket.s3.objects), set(world.machines), world.digest
 
-    with pytest.raises(Refused, match=r"a release before 0\.20") as refusal:
+    with pytest.raises(Refused, match=REFUSAL) as refusal:
         world.send_settings_event(Release=CURRENT)
     attributes = world.roll_back_settings(world.settings | {"Release": release})
 
@@ -60,12 +80,12 @@ def test_rollback_of_a_direct_update_repeats_the_old_response() -> None:
 
 
 def test_stored_settings_without_a_release_count_as_old() -> None:
-    world = create_stack(BRIDGE)
+    world = create_stack(PREVIOUS)
     stored = world.bucket.kept_settings[events.STATE_PREFIX]
     properties = tuple(pair for pair in stored.properties if pair[0] != "Release")
     world.bucket.kept_settings[events.STATE_PREFIX] = replace(stored, properties=properties)
 
-    with pytest.raises(Refused, match=r"a release before 0\.20"):
+    with pytest.raises(Refused, match=REFUSAL):
         world.send_settings_event(Release=CURRENT)
 
 
@@ -73,17 +93,18 @@ def test_direct_update_is_refused_if_the_stored_settings_are_lost() -> None:
     world = create_stack("0.18.0")
     del world.bucket.s3.objects[SETTINGS_KEY]
 
-    with pytest.raises(Refused, match=r"a release before 0\.20"):
+    with pytest.raises(Refused, match=REFUSAL):
         world.send_settings_event(Release=CURRENT)
 
 
-def test_update_from_the_bridge_and_its_rollback_keep_the_members() -> None:
-    world = create_stack(BRIDGE)
+@pytest.mark.parametrize("release", [PREVIOUS, f"{PREVIOUS_RELEASE_NAME}.1"])
+def test_update_from_the_previous_release_and_its_rollback_keep_the_members(release: str) -> None:
+    world = create_stack(release)
     before, instances = world.send_settings_event(), set(world.machines)
 
     updated = world.send_settings_event(Release=CURRENT)
     assert {**updated, "Digest": before["Digest"]} == before
-    assert world.roll_back_settings(world.settings | {"Release": BRIDGE}) == before
+    assert world.roll_back_settings(world.settings | {"Release": release}) == before
 
     assert world.deploy(3, Release=CURRENT).ok
     assert set(world.machines) == instances

@@ -1,4 +1,4 @@
-"""Refuse an update that skips the bridge, or that would leave members with agents from before it.
+"""Refuse the update of a stack that is older than the previous release, and let that update roll back.
 
 Only the stack that owns the Lambda functions is checked, because only its update replaces them. A template that borrows
 the functions may name any release.
@@ -24,13 +24,13 @@ from etcd_resize.model.previous_release import (
 from etcd_resize.model.records import StoredSettings
 
 
-def check_update_does_not_skip_bridge(services: Services, request: Request) -> None:
-    """Raise Refused if the event updates a stack from before the bridge to a release after it.
+def check_update_skips_no_release(services: Services, request: Request) -> None:
+    """Raise Refused if the event updates a stack that is older than the previous release.
 
     Call this before anything is written. The old functions return with the rollback, and may be unable to read the
     objects that this release writes.
     """
-    if not _is_update_beyond_bridge(request):
+    if not _is_update_to_this_release(request):
         return
 
     stored = _try_to_read_settings(services, request)
@@ -45,7 +45,7 @@ def check_update_does_not_skip_bridge(services: Services, request: Request) -> N
 
 
 def find_settings_of_refused_old_stack(services: Services, request: Request) -> StoredSettings | None:
-    """Return the unchanged stored settings if the event rolls back an update that has tried to skip the bridge."""
+    """Return the unchanged stored settings if the event rolls back an update that has tried to skip a release."""
     settings = request.properties
     if request.action != "Update" or not isinstance(settings, Settings) or not _owns_functions(request):
         return None
@@ -57,8 +57,8 @@ def find_settings_of_refused_old_stack(services: Services, request: Request) -> 
     return stored if is_unchanged else None
 
 
-def _is_update_beyond_bridge(request: Request) -> bool:
-    """Return whether the event comes from an update that deploys the functions of a release after the bridge."""
+def _is_update_to_this_release(request: Request) -> bool:
+    """Return whether the event comes from an update that deploys functions that are newer than the previous release."""
     settings = request.properties
     if request.action != "Update" or request.verdict.rolls_back or not isinstance(settings, Settings):
         return False
