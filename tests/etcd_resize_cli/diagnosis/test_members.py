@@ -136,12 +136,13 @@ def test_status_shows_the_instance_of_another_stack_s_member_but_no_copy() -> No
     assert [instance.id for instance in situation.displayed_instances] == ["i-2"]
 
 
-def test_copy_does_not_make_the_network_function_take_a_new_stack_for_an_existing_one() -> None:
-    interfaces, copy = NetworkInterfaces(), describe_instance("i-foreign", "", VpcId="vpc-2")
-    interfaces._ec2 = build_account(copy).client("ec2")
-    assert not interfaces.has_member_instances("arn:provider", STACK.id)
-    interfaces._ec2 = build_account(OWN, copy).client("ec2")
-    assert interfaces.find_member_vpcs("arn:provider", STACK.id) == {"vpc-1"}
+def test_network_function_ignores_the_subnet_of_a_copy() -> None:
+    own = OWN | {"SubnetId": "subnet-1"}
+    copy = describe_instance("i-foreign", "", SubnetId="subnet-2")
+    interfaces = NetworkInterfaces()
+    interfaces._ec2 = build_account(own, copy).client("ec2")
+
+    assert interfaces.find_member_subnets("arn:provider", STACK.id) == {"subnet-1"}
 
 
 def test_only_a_member_stack_that_this_stack_has_dropped_and_unprotected_is_deleted(

@@ -5,7 +5,6 @@ Members of new stacks have no public address. Members of older stacks keep the d
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from contextlib import nullcontext
 from typing import Any
 from unittest.mock import Mock
@@ -26,22 +25,21 @@ from etcd_resize.resources.network import (
 )
 from etcd_resize.resources.settings.user_data import find_internet_dependency
 from tests.support.fakes.network_defaults import (
-    FakeNestedStacksClient,
     FakeNetworkInterfaceClient,
     send_defaults_event,
 )
 from tests.support.fakes.stacks.stack import FakeStack
 
 NEW_PHYSICAL_ID = f"{release_defaults.NEW_STACK_ID}{release_defaults.CHECK_MEMORY_SEPARATOR}512"
+LEGACY_PHYSICAL_ID = "network/earlier/blue"
 
 
-@pytest.mark.parametrize(("members", "default"), [(False, "off"), (True, "subnet")])
+@pytest.mark.parametrize(("stored_id", "default"), [("", "off"), (LEGACY_PHYSICAL_ID, "subnet")])
 def test_only_a_new_stack_gets_no_public_addresses(
-    monkeypatch: pytest.MonkeyPatch, *, members: bool, default: str
+    monkeypatch: pytest.MonkeyPatch, stored_id: str, default: str
 ) -> None:
-    ec2 = FakeNetworkInterfaceClient(members=members)
-    first = send_defaults_event(monkeypatch, ec2)
-    ec2.members = True
+    ec2 = FakeNetworkInterfaceClient()
+    first = send_defaults_event(monkeypatch, ec2, physical=stored_id)
     chosen = send_defaults_event(monkeypatch, ec2, "on", physical=first.physical_id)
     second = send_defaults_event(monkeypatch, ec2, physical=first.physical_id)
     assert [element.attributes["PublicAddresses"] for element in (first, chosen, second)] == [
@@ -50,15 +48,6 @@ def test_only_a_new_stack_gets_no_public_addresses(
         default,
     ]
     assert first.physical_id == chosen.physical_id == second.physical_id
-
-
-def test_new_stack_gets_no_public_addresses_although_a_deleted_namesake_has_left_instances(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    response = send_defaults_event(
-        monkeypatch, FakeNetworkInterfaceClient(members=True), stacks=FakeNestedStacksClient(is_new=True)
-    )
-    assert (response.physical_id, response.attributes["PublicAddresses"]) == (NEW_PHYSICAL_ID, "off")
 
 
 def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user_chooses(
@@ -82,7 +71,7 @@ def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user
     ), "as in release 0.4"
     monkeypatch.undo()
     existing = send_defaults_event(
-        monkeypatch, FakeNetworkInterfaceClient(members=True), internet="packages:"
+        monkeypatch, FakeNetworkInterfaceClient(), physical=LEGACY_PHYSICAL_ID, internet="packages:"
     )
     assert existing.attributes["PublicAddresses"] == "subnet"
 
@@ -147,13 +136,13 @@ def test_throttled_lookup_does_not_fail_deploy(monkeypatch: pytest.MonkeyPatch) 
     refusals = [Refused("RequestLimitExceeded", remedy="")] * 2
 
     class ThrottledEc2(FakeNetworkInterfaceClient):
-        def has_member_instances(self, *_: str) -> bool:
+        def has_public_ip_on_launch(self, _: str) -> bool:
             if refusals:
                 raise refusals.pop()
-            return True
+            return False
 
-    monkeypatch.setattr("time.sleep", lambda _: None)
-    assert send_defaults_event(monkeypatch, ThrottledEc2()).attributes["PublicAddresses"] == "subnet"
+    response = send_defaults_event(monkeypatch, ThrottledEc2(), internet="packages:")
+    assert (response.physical_id, refusals) == (NEW_PHYSICAL_ID, [])
 
 
 @pytest.mark.parametrize("action", ["Create", "Update"])
@@ -291,7 +280,7 @@ def test_outage_of_route_53_does_not_prove_that_the_domain_is_free(monkeypatch: 
         send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(), HostedZoneId="Z1")
     assert send_defaults_event(
         monkeypatch,
-        FakeNetworkInterfaceClient(members=True),
+        FakeNetworkInterfaceClient(),
         HostedZoneId="Z1",
         physical=release_defaults.NEW_STACK_ID,
     ), "an update may be a rollback"
@@ -316,7 +305,7 @@ def test_domain_used_only_by_another_cluster_is_refused(
     with pytest.raises(Refused, match="set another Domain"):
         send_defaults_event(
             monkeypatch,
-            FakeNetworkInterfaceClient(members=True),
+            FakeNetworkInterfaceClient(),
             HostedZoneId="Z1",
             physical=release_defaults.NEW_STACK_ID,
         )
@@ -334,19 +323,20 @@ def test_domain_used_only_by_another_cluster_is_refused(
 
 
 @pytest.mark.parametrize(
-    ("stored_id", "members", "memory"),
-    [("", False, "512"), ("", True, "3008"), (release_defaults.NEW_STACK_ID, False, "3008")],
-    ids=["new stack", "stack with members", "physical ID of 0.6"],
+    ("stored_id", "memory"),
+    [("", "512"), (LEGACY_PHYSICAL_ID, "3008"), (release_defaults.NEW_STACK_ID, "3008")],
+    ids=["new stack", "physical ID of 0.4", "physical ID of 0.6"],
 )
 def test_only_a_new_stack_gets_less_memory_for_the_snapshot_check(
-    monkeypatch: pytest.MonkeyPatch, *, stored_id: str, members: bool, memory: str
+    monkeypatch: pytest.MonkeyPatch, stored_id: str, memory: str
 ) -> None:
-    first = send_defaults_event(monkeypatch, FakeNetworkInterfaceClient(members=members), physical=stored_id)
-    ec2, physical = FakeNetworkInterfaceClient(members=True), first.physical_id
-    updated = send_defaults_event(monkeypatch, ec2, physical=physical)
+    ec2 = FakeNetworkInterfaceClient()
+    first = send_defaults_event(monkeypatch, ec2, physical=stored_id)
+    updated = send_defaults_event(monkeypatch, ec2, physical=first.physical_id)
+
     for answer in (first, updated):
-        assert (answer.physical_id, answer.attributes["SnapshotCheckMemory"]) == (physical, memory)
-        assert answer.attributes["PublicAddresses"] == ("subnet" if members else "off")
+        assert answer.physical_id == (stored_id or NEW_PHYSICAL_ID)
+        assert answer.attributes["SnapshotCheckMemory"] == memory
 
 
 @pytest.mark.parametrize(
@@ -401,14 +391,8 @@ REFUSAL = r"^VpcId cannot be changed, .*: set VpcId=vpc-old and its subnets agai
 
 def build_request(action: str, vpc: str) -> dict[str, Any]:
     physical = {} if action == "Create" else {"PhysicalResourceId": "vpc-old"}
-    properties = {"VpcId": vpc, "Provider": "arn:provider"}
+    properties = {"VpcId": vpc}
     return {"RequestType": action, "StackId": "stack", "ResourceProperties": properties, **physical}
-
-
-def fake_account(monkeypatch: pytest.MonkeyPatch, vpcs: set[str], resources: Collection[str]) -> None:
-    monkeypatch.setattr(vpc_guard, "NetworkInterfaces", lambda: Mock(find_member_vpcs=lambda *_: vpcs))
-    monkeypatch.setattr(aws_calls, "Stacks", lambda: Mock(list_resources=lambda _: resources))
-    monkeypatch.setattr(vpc_guard, "Stacks", lambda: Mock(list_resources=lambda _: resources))
 
 
 def test_another_vpc_is_refused_and_the_rollback_is_accepted() -> None:
@@ -418,27 +402,8 @@ def test_another_vpc_is_refused_and_the_rollback_is_accepted() -> None:
     assert vpc_guard.handle_vpc_guard_resource(build_request("Delete", "vpc-new")).physical_id == "vpc-old"
 
 
-def test_the_update_that_adds_the_guard_cannot_change_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
-    fake_account(monkeypatch, {"vpc-old"}, ["Cluster"])
-    with pytest.raises(Refused, match=REFUSAL):
-        vpc_guard.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
-    assert vpc_guard.handle_vpc_guard_resource(build_request("Create", "vpc-old")).physical_id == "vpc-old"
-
-
-@pytest.mark.parametrize("vpcs", [set(), {"vpc-old"}])
-def test_a_new_stack_ignores_instances_of_a_deleted_namesake(
-    monkeypatch: pytest.MonkeyPatch, vpcs: set[str]
-) -> None:
-    fake_account(monkeypatch, vpcs, ["NetworkProvider"])
+def test_new_guard_remembers_its_vpc() -> None:
     assert vpc_guard.handle_vpc_guard_resource(build_request("Create", "vpc-new")).physical_id == "vpc-new"
-
-
-def test_a_failed_lookup_is_not_reported_as_a_change_of_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
-    fake_account(monkeypatch, {"vpc-old"}, [])
-    monkeypatch.setattr(aws_calls, "Stacks", lambda: FakeNestedStacksClient(refuses=True))
-    monkeypatch.setattr(aws_calls, "retry_while_refused", lambda call: call())
-    with pytest.raises(Refused, match="AccessDenied"):
-        vpc_guard.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
 
 
 def test_a_subnet_that_members_share_is_passed_to_lambda_once() -> None:

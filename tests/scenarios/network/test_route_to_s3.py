@@ -11,13 +11,13 @@ import pytest
 from etcd_resize.errors import Forbidden, Refused, Unavailable
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize.resources.network import aws_calls, vpc_guard
+from etcd_resize.resources.network import vpc_guard
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
 
 EVENT = {
     "RequestType": "Create",
     "StackId": "arn:aws:cloudformation:eu-west-1:123456789012:stack/orders/1",
-    "ResourceProperties": {"VpcId": "vpc-1", "Provider": "arn", "SubnetIds": ["a", " b", "c"]},
+    "ResourceProperties": {"VpcId": "vpc-1", "SubnetIds": ["a", " b", "c"]},
 }
 
 
@@ -25,13 +25,11 @@ EVENT = {
 def aws(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """Return the clients for a new stack with the default parameters, none of whose subnets reaches S3."""
     clients = Mock()
-    clients.find_member_vpcs.return_value = set()
     clients.find_route_tables_without_s3.return_value = {"a": "rtb-1", "b": "rtb-2", "c": "rtb-1"}
     clients.describe.return_value = StackDescription(
         StackStatus.CREATE_IN_PROGRESS, parameters={**get_parameter_defaults()}
     )
     monkeypatch.setattr(vpc_guard, "NetworkInterfaces", lambda: clients)
-    monkeypatch.setattr(aws_calls, "Stacks", lambda: clients)
     monkeypatch.setattr(vpc_guard, "Stacks", lambda: clients)
     return clients
 

@@ -144,7 +144,7 @@ def test_stack_of_release_0_2_keeps_its_keys_through_each_step_under_the_current
     keys = read_keys_and_values(world)
     assert len(keys) == 2
 
-    shell.run_commands(["etcd-resize role"])
+    shell.run_commands(["etcd-resize role --whole-account"])
     role = playground.get_outputs(ROLE_STACK_NAME)["RoleArn"]
 
     def update_with(command: str) -> None:

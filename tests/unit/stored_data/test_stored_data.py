@@ -1,8 +1,8 @@
 """Open the objects that stacks of earlier releases have stored, without git's history.
 
 Each JSON file beside this module maps S3 keys to objects. They were copied from the buckets of the stacks that
-tests/stack/compatibility/test_older_releases.py has created in the playground, so their private keys protect nothing. The only
-edit is that each member's UserData is replaced by the word "removed".
+tests/stack/compatibility/test_older_releases.py has created in the playground, so their private keys protect nothing.
+The only edit is that each member's UserData is replaced by the word "removed".
 
 - ``<release>-after-bridge.json`` has the objects after the update to 0.19, before any member was replaced. That update
   has rewritten the state and the settings. The stacks of 0.6 and later had been restored once by their own release.

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from typing import Any
 
 from etcd_resize.aws import call_with_retries
-from etcd_resize.aws.apis import Stacks
 from etcd_resize.aws.bucket.state import StateStore
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.model.records import State
@@ -17,14 +16,6 @@ RETRY_TIMEOUT_SECONDS = 60.0
 same endpoint."""
 PAUSE_SECONDS = 1.0
 """The pause after each step and between retries, because EC2 may show a change only after a delay."""
-
-
-def is_new_stack(stack: str) -> bool:
-    """Return whether a stack has no cluster yet, so that it cannot own any instance. Raise Refused if that is unknown.
-
-    A deleted stack of the same name may have left protected instances behind, which have the same tags.
-    """
-    return "Cluster" not in retry_while_refused(lambda: Stacks().list_resources(stack))
 
 
 def read_states() -> list[State]:

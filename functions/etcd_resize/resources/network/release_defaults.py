@@ -16,11 +16,11 @@ from etcd_resize.planning.changes import is_recovery_pending
 from etcd_resize.planning.maintenance.check_memory import EARLIER_STACK_MB
 from etcd_resize.planning.network import vpc
 from etcd_resize.resources.network import SUBNET_DEFAULT, Event, ResourceResponse
-from etcd_resize.resources.network.aws_calls import is_new_stack, read_states, retry_while_refused
+from etcd_resize.resources.network.aws_calls import read_states, retry_while_refused
 
 LEGACY_ID_PREFIX = "network/earlier/"
-"""The start of the physical ID of ``Custom::EtcdNetworkDefaults`` in a stack that had members before it had this
-resource. The replacement markers of those members follow the prefix."""
+"""The start of the physical ID in a stack that release 0.4 or earlier created. This release creates no such ID, but
+CloudFormation stores it for the life of the stack."""
 NEW_STACK_ID = "network/new"
 """The physical ID of ``Custom::EtcdNetworkDefaults`` in any other stack."""
 CHECK_MEMORY_SEPARATOR = "/check-memory-"
@@ -34,17 +34,6 @@ ROLLBACK_STATUSES = {
 """The statuses that a stack can show during a rollback. The last two are outdated for a moment after its start."""
 
 logger = logging.getLogger(__name__)
-
-
-def _may_have_members(stack: str, provider: str) -> bool:
-    """Return whether a stack may already have members, which must keep their network settings."""
-    if not retry_while_refused(lambda: NetworkInterfaces().has_member_instances(provider, stack)):
-        return False
-    try:
-        return not is_new_stack(stack)
-    except Refused as reason:
-        logger.warning("cannot check whether the stack is new: %s", reason)
-        return True
 
 
 def handle_release_defaults_resource(request: Event) -> ResourceResponse:
@@ -71,14 +60,11 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
         )
     _check_new_subnets_reach_s3(request)
 
-    markers = properties["Markers"]
+    # An older stack cannot add this resource, because Settings refuses its update first.
     if not physical_id:
-        is_new = not _may_have_members(request["StackId"], properties["Provider"])
-        physical_id = NEW_STACK_ID if is_new else LEGACY_ID_PREFIX + ",".join(markers)
-        if is_new and not properties["PublicAddresses"]:
+        if not properties["PublicAddresses"]:
             _check_user_data_has_internet_access(properties["Internet"], properties["SubnetIds"])
-        if is_new:
-            physical_id += CHECK_MEMORY_SEPARATOR + properties["NewSnapshotCheckMemory"]
+        physical_id = NEW_STACK_ID + CHECK_MEMORY_SEPARATOR + properties["NewSnapshotCheckMemory"]
 
     is_earlier_stack = physical_id.startswith(LEGACY_ID_PREFIX)
 
@@ -88,7 +74,7 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
             "PublicAddresses": properties["PublicAddresses"]
             or (SUBNET_DEFAULT if is_earlier_stack else "off"),
             "SnapshotCheckMemory": physical_id.partition(CHECK_MEMORY_SEPARATOR)[2] or str(EARLIER_STACK_MB),
-            **{f"Names{number}": "function" for number in range(1, len(markers) + 1)},
+            **{f"Names{number}": "function" for number in range(1, len(properties["Markers"]) + 1)},
         },
     )
 

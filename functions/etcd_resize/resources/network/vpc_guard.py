@@ -10,7 +10,6 @@ from etcd_resize.aws.vpc import NetworkInterfaces
 from etcd_resize.errors import Refused
 from etcd_resize.planning.network import vpc
 from etcd_resize.resources.network import Event, ResourceResponse
-from etcd_resize.resources.network.aws_calls import is_new_stack, retry_while_refused
 
 logger = logging.getLogger(__name__)
 
@@ -31,11 +30,11 @@ def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
 
     requested = properties["VpcId"]
     if request["RequestType"] == "Create":
-        current = _find_previous_vpc(request["StackId"], properties["Provider"], requested) or requested
+        current = requested
     if problem := vpc.find_vpc_change_problem(current, requested):
         raise Refused.from_problem(problem)
 
-    # The rollback of a refused update from before the bridge can lack this property.
+    # The rollback of a refused update of an older stack can lack this property.
     subnets = [subnet.strip() for subnet in properties.get("SubnetIds", ())]
     if request["RequestType"] == "Create" and subnets:
         _check_new_stack_reaches_s3(request["StackId"], subnets)
@@ -60,13 +59,3 @@ def _check_new_stack_reaches_s3(stack_id: str, subnets: Sequence[str]) -> None:
         return
     if problem := vpc.find_new_stack_route_problem(stack_id, stack.parameters, subnets, tables):
         raise Refused.from_problem(problem)
-
-
-def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
-    """Return the VPC in which the stack's instances already run, if it differs from the ``requested`` VPC.
-
-    The result is None if the stack has no instances, or if they run in the requested VPC. An update that tries to skip
-    the bridge can add the guard and change ``VpcId``, which would move the hosted zone before ``Settings`` refuses.
-    """
-    vpcs = retry_while_refused(lambda: NetworkInterfaces().find_member_vpcs(provider, stack))
-    return None if not vpcs or requested in vpcs or is_new_stack(stack) else min(vpcs)
