@@ -1,4 +1,4 @@
-"""Check that the users' pages describe only today's release, apart from what earlier ones have stored."""
+"""Check that the users' pages describe only today's release, apart from the page on upgrades."""
 
 from __future__ import annotations
 
@@ -25,16 +25,10 @@ VERSION_PATTERN = re.compile(
     re.VERBOSE,
 )
 PHRASE_PATTERN = re.compile(r"\b(?:earlier|older|old|former|previous)\s+(?:release|agent)s?\b", re.IGNORECASE)
-STORED_DATA_SECTION_PATTERN = re.compile(
-    r"^### (?:Find a published CA key|Shared certificate with a common name)$.*?(?=^#+ |\Z)",
-    re.MULTILINE | re.DOTALL,
-)
-"""The sections that name the release which has stored their subject."""
 
 
 def find_earlier_releases(text: str, current_version: str) -> list[str]:
     """Return each version number and each phrase with which a page refers to an earlier release."""
-    text = STORED_DATA_SECTION_PATTERN.sub("", text)
     versions = [version for version in VERSION_PATTERN.findall(text) if version != current_version]
     return versions + PHRASE_PATTERN.findall(text)
 
@@ -59,7 +53,6 @@ def test_no_page_for_users_names_an_earlier_release() -> None:
         ("Until you update a stack of 0.8.", ["0.8"]),
         ("A v0.12.0 stack, or 0.4 stacks", ["0.12.0", "0.4"]),
         ("With an old\nagent, or a stack of an Earlier release", ["old\nagent", "Earlier release"]),
-        ("### Find a published CA key\nUp to 0.12\n### Other\nUp to 0.16", ["0.16"]),
         ("Release: 0.17.0", []),
         ("etcd 3.6.17, Patroni 4.0.6, 10.0.0.5, 0.0.0.0/0, $0.29, 0.65 GB, 0.5 s and 0.1%", []),
     ],

@@ -417,7 +417,7 @@ AWS_ERROR_ADVICE = (
         "You deployed another template over a stack. For a stack of an [example](../../examples/README.md), build"
         " that example, then add `--config-env example` to `sam deploy`. For any other stack, run `sam build`,"
         " then `sam deploy` without this option. If the message names `HealthRole`, the stack must first be"
-        " [updated in a separate step](../guides/upgrading.md#releases-before-019).",
+        " [updated in a separate step](../guides/upgrading.md#older-releases).",
     ),
     Advice(
         ("Validation failed with", "AWS::EarlyValidation"),

@@ -23,7 +23,6 @@ from etcd_resize.model.records import ManagedMember, State, StoredSettings
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.observer import has_healthy_voters
-from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.fakes.builders import events
 from tests.support.fakes.services.aws import FakeInstances, FakeSecrets
 from tests.support.fakes.services.bucket import FakeBucket
@@ -181,25 +180,15 @@ def test_no_write_fails_while_clients_get_users_and_authentication_is_enabled(
     cluster: ManagedCluster, addresses: list[str], tmp_path: Path
 ) -> None:
     """The clients start with the certificate of release 0.4, whose common name etcd's JSON gateway refuses."""
-    (check_certificate_commands,) = read_command_blocks("docs/guides/etcd-auth.md")[
-        "Shared certificate with a common name"
-    ]
 
     def fill_placeholders(text: str) -> str:
         text = re.sub(r"etcd-(\d|\{number\})\.etcd\.internal", rf"{addresses[0][:-1]}\g<1>", text)
         return text.replace(DOCUMENTED_BUNDLE_FOLDER, str(cluster.folder))
 
-    def check_certificate() -> int:
-        return subprocess.run(
-            ["sh", "-euc", fill_placeholders("\n".join(check_certificate_commands))], check=False
-        ).returncode
-
     cluster.write_client_bundle(x509.Name.from_rfc4514_string("CN=client"))
     with DocumentedClients(tmp_path, fill_placeholders, cluster.bundle) as writers:
         cluster.add_user("app", "/app/")
-        assert check_certificate() == 1
         cluster.write_client_bundle(pki.CLIENT_SUBJECT)
-        assert check_certificate() == 0
         writers.patroni.restart()  # Its connections used the old certificate.
         writers.log_in("app", PASSWORD)
         cluster.run_maintenance("enable-auth")

@@ -211,9 +211,6 @@ def enable_auth(desk: DocShell) -> str:
     Unlike on the page, the password contains special characters, which logs may encode in several ways.
     """
     _, _, enable_auth_commands = read_command_blocks("docs/guides/etcd-auth.md")["Enable authentication"]
-    (check_certificate_commands,) = read_command_blocks("docs/guides/etcd-auth.md")[
-        "Shared certificate with a common name"
-    ]
     create_secret_commands, deploy_user_commands, _ = read_command_blocks("docs/guides/etcd-auth.md")[
         "Password of the functions"
     ]
@@ -224,9 +221,6 @@ def enable_auth(desk: DocShell) -> str:
     password.write_text(PASSWORD)
     desk.run_commands([keep, remove])
     desk.deploy(deploy_user_commands)
-    assert "O = client" in desk.run_commands(
-        check_certificate_commands, {"/etc/etcd-client/client.pem": '"$ETCDCTL_CERT"'}
-    )
     return parse_printed_password(desk.run_commands(enable_auth_commands, answers="auth\n"))
 
 
