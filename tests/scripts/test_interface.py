@@ -138,7 +138,7 @@ def test_changed_pattern_accepts_what_the_earlier_pattern_accepted(release: str,
 
     for name, parameter in released_parameters.items():
         pattern = parameter.get("AllowedPattern")
-        if pattern not in {None, PARAMETERS[name].get("AllowedPattern")}:
+        if name in PARAMETERS and pattern not in {None, PARAMETERS[name].get("AllowedPattern")}:
             value = data.draw(st.from_regex(re.compile(pattern, re.ASCII), fullmatch=True))
             assert is_value_accepted(PARAMETERS[name], value), name
 

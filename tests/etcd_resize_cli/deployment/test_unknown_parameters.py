@@ -29,6 +29,7 @@ def write_overrides(overrides: str, stack: str = "etcd") -> None:
     [
         ("Clustersize=5", "no parameter Clustersize: do you mean ClusterSize?"),
         ("Quota=5 Tsl=on", "no parameter Tsl: do you mean Tls?"),
+        ("TlsGeneration=1", "no parameter TlsGeneration any more: remove it"),
         ("Cluster=5 Zzz=1", "no parameter Zzz: do you mean "),
         ("ClusterSize=1 Volume_Size=30", "sam would ignore 'Volume_Size=30'"),
     ],

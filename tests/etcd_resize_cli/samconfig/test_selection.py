@@ -127,6 +127,18 @@ def test_mistake_never_falls_back_to_the_default_stack(command_line: str, cause:
     assert cause in message
 
 
+def test_deploy_says_to_remove_a_retired_parameter_from_the_file(run: Run) -> None:
+    Path("samconfig.toml").write_text(
+        """[guided.deploy.parameters]\nstack_name = "etcd"\nparameter_overrides = 'TlsGeneration=""'\n"""
+    )
+
+    exit_status, _, message = run("deploy --config-env guided")
+
+    assert exit_status == 1
+    assert "[guided.deploy.parameters]" in message
+    assert "no parameter TlsGeneration any more: remove it" in message
+
+
 def test_deploy_merges_the_command_line_into_the_settings_of_the_file(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

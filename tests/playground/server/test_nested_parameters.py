@@ -30,9 +30,9 @@ Resources:
 
 def test_undeclared_parameter_is_refused_before_anything_is_created(cloud: StackClient) -> None:
     parent = PARENT_TEMPLATE.replace("CHILD", cloud.upload_template("no-such-parameter.yaml", CHILD_TEMPLATE))
-    invalid = parent.replace("{Provider: !Ref Provider}", "{Provider: !Ref Provider, TlsGeneration: 1}")
+    invalid = parent.replace("{Provider: !Ref Provider}", "{Provider: !Ref Provider, Undeclared: 1}")
     assert cloud.create("unknown", invalid) == "ROLLBACK_COMPLETE"
-    output = "Parameters: [TlsGeneration] do not exist in the template"
+    output = "Parameters: [Undeclared] do not exist in the template"
     assert cloud.playground.get_failure_reason("unknown") == output
     assert cloud.create("known", parent) == "CREATE_COMPLETE"
     assert cloud.update("known", invalid) == "UPDATE_ROLLBACK_COMPLETE"

@@ -508,10 +508,10 @@ def test_every_parameter_is_described_and_grouped() -> None:
     assert sorted(grouped) == sorted(TEMPLATE["Parameters"])
 
 
-def test_each_parameter_has_effect_except_legacy_one() -> None:
+def test_each_parameter_has_an_effect() -> None:
     parameters = set(TEMPLATE["Parameters"])
     used = {*find_references([TEMPLATE[part] for part in ("Conditions", "Resources", "Outputs")], parameters)}
-    assert parameters - used == {"TlsGeneration", "ManagedBy"}, "the command reads the latter"
+    assert parameters - used == {"ManagedBy"}, "only the command reads it"
 
 
 def test_nested_stacks_get_all_required_and_no_unknown_parameters() -> None:

@@ -26,7 +26,6 @@ UNCONFIRMED = {"SubscriptionsConfirmed": "0", "SubscriptionsPending": "1"}
 EMAIL_TOPIC = f"arn:aws:sns:{REGION}:{ACCOUNT_ID}:etcd-EtcdEmailTopic-1A2B3C"
 ADDRESS = "o'brien@example.com"
 DAILY = "cron(0 3 * * ? *)"
-UNUSED_OR_SET_BY_THE_STACK = {"AutomaticReplacement", "TlsGeneration"}
 
 
 def create_account(**parameters: str) -> FakeAccount:
@@ -279,7 +278,7 @@ def test_each_parameter_that_can_be_empty_says_what_that_means_and_warns_unless_
         ):
             warnings = [*describe_empty_values(StackParameters(), StackParameters({name: ""}))]
             assert bool(warnings) == bool(declaration["Default"]), name
-            assert "empty" in declaration["Description"] or name in UNUSED_OR_SET_BY_THE_STACK, name
+            assert "empty" in declaration["Description"] or name == "AutomaticReplacement", name
 
 
 def test_copies_without_a_key_are_reported_until_they_have_one_and_block_no_update() -> None:

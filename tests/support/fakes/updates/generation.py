@@ -13,7 +13,7 @@ from tests.support.fakes.updates.deployment import At, Incident, Phase
 from tests.support.fakes.updates.schedules import Schedule
 
 EXCUSED = shared.EXCUSED_EVERYWHERE | dict.fromkeys(
-    ("ClientCidr", "LogRetentionDays", "ManagedBy", "TlsGeneration"),
+    ("ClientCidr", "LogRetentionDays", "ManagedBy"),
     "No function on the fake stack receives it. The histories draw it.",
 )
 """The parameters that the state machine does not draw, each with the reason."""
