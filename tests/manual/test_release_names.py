@@ -6,9 +6,10 @@ import re
 
 import pytest
 
+from etcd_resize.model import previous_release
 from playground.host.tools import ROOT
 from scripts.release import read_version
-from tests.support.checkout.doc_pages import DOC_PAGES
+from tests.support.checkout.doc_pages import DOC_PAGES, read_command_blocks
 
 USER_FOLDERS = ("docs/guides/", "docs/incidents/", "docs/reference/")
 EXEMPT_PAGES = {
@@ -44,6 +45,13 @@ def test_no_page_for_users_names_an_earlier_release() -> None:
     assert {page: found for page, found in mentions.items() if found} == {}, (
         "move what still holds to docs/guides/upgrading.md"
     )
+
+
+def test_steps_for_an_older_stack_use_the_command_that_the_refusal_names() -> None:
+    install_lines, help_lines = read_command_blocks("docs/guides/upgrading.md")["Older releases"]
+
+    assert install_lines == [previous_release.INSTALL_PREVIOUS_COMMAND]
+    assert help_lines == [f"{previous_release.PREVIOUS_COMMAND} help upgrading"]
 
 
 @pytest.mark.parametrize(
