@@ -62,8 +62,6 @@ class SearchResult:
     """Whether the newest snapshot was taken for this search."""
     has_older_snapshots: bool
     ends_at_recovery: bool
-    has_ranges: bool
-    """Whether the stack's function has listed ranges of revisions for each snapshot."""
 
 
 @dataclass(frozen=True)
@@ -89,12 +87,6 @@ class HistoryReport:
             yield "To see overwritten keys, too, add --prefix with their directory."
 
         yield ""
-        if not self.result.has_ranges:
-            skipped = f" ({format_key_count(changes.skipped_count)} deleted)" if changes.skipped_count else ""
-            yield (
-                "Keys with a lease, Patroni's and the stack's own are left out, because a restore skips"
-                f" them{skipped}."
-            )
         yield from self._describe_periods()
 
     # --- The deletions ---
@@ -102,10 +94,7 @@ class HistoryReport:
     def _describe_deletions(self, changes: KeyChanges) -> Iterator[str]:
         if not (changes.deletions or changes.routines or changes.skipped_deletions):
             place = _format_place(self.prefix)
-            if changes.skipped_count:
-                yield f"Only keys that a restore skips were deleted{place} in the period below."
-            else:
-                yield f"No deletion was found{place} in the period below."
+            yield f"No deletion was found{place} in the period below."
             return
 
         entries = [
@@ -127,10 +116,6 @@ class HistoryReport:
 
     def _describe_usage(self, deletions: Sequence[Deletion]) -> Iterator[str]:
         """Yield the lines that say which commands to run, and in which order."""
-        if not self.result.has_ranges:
-            yield "Run the commands in this order, newest first. Keys that were deleted on purpose can return."
-            return
-
         yield "Run only the commands of the entries that were mistakes."
         if len(self.result.changes) > 1:
             yield (
@@ -183,7 +168,7 @@ class HistoryReport:
             yield selection.format_command(snapshot, deletion.earlier_time, self.program)
             return
 
-        revisions = RevisionRange(group.first_revision, group.last_revision) if group.last_revision else None
+        revisions = RevisionRange(group.first_revision, group.last_revision)
         yield self._format_restore(snapshot, prefix, deletion.start, revisions)
         if _is_kubernetes_group(group):
             yield (
@@ -218,10 +203,7 @@ class HistoryReport:
             yield from self._describe_listed_overwrites(changes)
         elif not changes.skipped_overwrites:
             place = _format_place(self.prefix)
-            if self.result.has_ranges:
-                yield f"No overwrite was found{place} in the period below."
-            else:
-                yield f"If keys were overwritten{place} in the period below, a restore skips them."
+            yield f"No overwrite was found{place} in the period below."
         yield from self._describe_skipped(changes.skipped_overwrites, "overwritten")
 
     def _describe_listed_overwrites(self, changes: KeyChanges) -> Iterator[str]:
@@ -238,19 +220,14 @@ class HistoryReport:
     def _describe_overwrite(self, overwrite: Overwrite, snapshot: str) -> Iterator[str]:
         key = decode_key(overwrite.key)
         event = f"{self._format_moment(overwrite.moment, snapshot)}, {_format_prefix(key)} was overwritten."
-        if overwrite.other_key and overwrite.has_range:
+        if overwrite.other_key:
             event += (
                 " Warning: the command also resets the longer names that the same request has changed, such as"
                 f" {format_name(overwrite.other_key)}."
             )
-        elif overwrite.other_key:
-            event += (
-                " Warning: the command also resets the other keys that begin with its prefix, such as"
-                f" {format_name(overwrite.other_key)}."
-            )
 
         revision = overwrite.moment.revision
-        revisions = RevisionRange(revision, revision) if overwrite.has_range else None
+        revisions = RevisionRange(revision, revision)
         yield f"{event} To restore its previous value, run:"
         yield self._format_restore(snapshot, key, overwrite.moment, revisions, overwrite=True)
 
@@ -259,16 +236,13 @@ class HistoryReport:
         snapshot: str,
         prefix: bytes,
         moment: Moment,
-        revisions: RevisionRange | None,
+        revisions: RevisionRange,
         *,
         overwrite: bool = False,
     ) -> str:
-        """Return the command for a range, or without one, for the state before a moment."""
+        """Return the command for a range of revisions."""
         if argument := convert_to_argument(prefix):
-            before_revision = None if revisions else moment.revision
-            selection = PrefixSelection(
-                argument, overwrite, before_revision=before_revision, revisions=revisions
-            )
+            selection = PrefixSelection(argument, overwrite, revisions=revisions)
             return selection.format_command(snapshot, None, self.program)
         return (
             "  No command can name a key that begins with a zero byte. Read it with a client library at revision"

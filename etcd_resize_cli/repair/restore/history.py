@@ -65,7 +65,6 @@ class HistorySearch:
             is_current=bool(new_snapshot),
             has_older_snapshots=bool(unread),
             ends_at_recovery=lineage.ends_at_recovery,
-            has_ranges=all(history.has_ranges for history in histories.values()),
         )
 
     def _try_take_snapshot(self) -> str:

@@ -189,13 +189,6 @@ class PrefixRestoreRun:
             response = send_request(self._account, self._stack, request)
         empty_plan = response["Plan"]
 
-        if self._selection.revisions and not response.get("KnowsRanges"):
-            history = point_in_time_texts.format_history_command(self._selection.prefix)
-            raise CommandError(
-                "the stack's functions cannot restore a range of revisions, so no key was written: upgrade them with"
-                f" etcd-resize deploy. For commands that work without an upgrade, run {history}"
-            )
-
         before = self._selection.before
         if before is None:
             return self._compare_with_snapshot(snapshot, empty_plan)

@@ -10,7 +10,7 @@ Without TLS, ``CreateSecret`` comes first. It stores the secret that the command
 
 ``etcd-resize history`` needs the same proof. Its two requests only read, and need no quorum:
 
-    BeginHistory   says whether the function knows ranges, and returns the time of the last recovery
+    BeginHistory   returns the time of the last recovery
     ReadHistory    lists the deletions and overwrites in a snapshot
 
 Only the planned writes are applied, and each one only if its key is still as the comparison found it. So the restore
@@ -191,7 +191,6 @@ class PrefixRestore:
             read_history,
             prefix=self._prefix,
             before_revision=request.before_revision,
-            with_ranges=request.with_ranges,
         )
         with self._read_snapshot(reader, "read the history") as history:
             return {"History": history}
@@ -207,7 +206,7 @@ class PrefixRestore:
             lambda: self._gateway.read_key_page(self._prefix, self._prefix + b"\0")
         )
         plan = PrefixRestorePlan(view.cluster_id, page.revision, encode_key(self._prefix))
-        return {"Plan": plan, "RecoveredAt": self._state.recovery.started_at, "KnowsRanges": True}
+        return {"Plan": plan, "RecoveredAt": self._state.recovery.started_at}
 
     # --- The comparison ---
 

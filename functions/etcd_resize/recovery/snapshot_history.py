@@ -1,9 +1,6 @@
 """Find the deletions and the overwrites in the history of a snapshot, for ``etcd-resize history``.
 
-With ranges, an entry has exactly the keys that ``range_index`` selects for its commands.
-
-Without ranges, a command restores the whole state before its entry. An entry then has no key that was written after
-the entry began, so that running the commands from the newest to the oldest gives each key its last value.
+An entry has exactly the keys that ``range_index`` selects for its commands.
 """
 
 from __future__ import annotations
@@ -49,9 +46,7 @@ _HEALTH_KEY = HEALTH_KEY.encode()
 _RESERVED_PREFIX = RESERVED_PREFIX.encode()
 
 
-def read_history(
-    read: ReadAt, prefix: bytes, before_revision: int | None, *, with_ranges: bool = True
-) -> SnapshotHistory:
+def read_history(read: ReadAt, prefix: bytes, before_revision: int | None) -> SnapshotHistory:
     """Return the changes under a prefix that precede ``before_revision``, or all of them.
 
     Without a prefix, overwrites are not listed. Raise Refused if the keys would not fit into memory.
@@ -59,12 +54,12 @@ def read_history(
     compacted_revision, last_revision = snapshot_file.read_revision_range(read)
     listed_revisions = range(compacted_revision + 1, before_revision or last_revision + 1)
 
-    scanner = _HistoryScanner(read, prefix, listed_revisions, with_ranges=with_ranges)
+    scanner = _HistoryScanner(read, prefix, listed_revisions)
     scanner.scan()
     clock = scanner.clock
 
     loops = DeletionLoops(scanner.deletions.iter_first_keys(), clock)
-    grouped = group_deletions(scanner.iter_requests(), loops, clock, prefix, with_ranges=with_ranges)
+    grouped = group_deletions(scanner.iter_requests(), loops, clock, prefix)
     deletions = tuple(
         replace(deletion, earlier_time=clock.choose_earlier_time(deletion, compacted_revision))
         for deletion in grouped.deletions
@@ -73,7 +68,7 @@ def read_history(
 
     first_time = clock.locate(compacted_revision + 1).next_time
     changes = key_history.select_changes(parts, prefix)
-    return SnapshotHistory(compacted_revision, last_revision, first_time, changes, with_ranges)
+    return SnapshotHistory(compacted_revision, last_revision, first_time, changes)
 
 
 class _SkippedChanges:
@@ -103,19 +98,18 @@ class _SkippedChanges:
 class _HistoryScanner:
     """One pass over the changes of a snapshot, which remembers the last write of each key that matters."""
 
-    def __init__(self, read: ReadAt, prefix: bytes, listed_revisions: range, *, with_ranges: bool) -> None:
+    def __init__(self, read: ReadAt, prefix: bytes, listed_revisions: range) -> None:
         self.clock = HistoryClock()
         self.deletions = DeletionLog()
 
         self._read = read
         self._prefix = prefix
         self._listed_revisions = listed_revisions
-        self._with_ranges = with_ranges
         self._patroni_prefixes = set[bytes]()
         self._index_bytes = 0
 
         self._last_writes = dict[bytes, int]()
-        """The location of each existing key's last write. Its revision is that of the creation if there are ranges."""
+        """The location of each existing key's last write. Its revision is that of the creation."""
         self._restorable_writes = dict[bytes, int]()
         """The write that a range would restore, for the keys where that is not the last write."""
         self._skipped_deletions = _SkippedChanges(prefix)
@@ -151,7 +145,7 @@ class _HistoryScanner:
 
     def _record_write(self, revision: int, key: bytes, offset: int, record: bytes) -> None:
         previous_write = self._last_writes.get(key)
-        written_at = previous_write // _LOCATION_LIMIT if previous_write and self._with_ranges else revision
+        written_at = previous_write // _LOCATION_LIMIT if previous_write else revision
         write = written_at * _LOCATION_LIMIT + offset * LENGTH_LIMIT + len(record)
         self._last_writes[key] = write
 
@@ -163,10 +157,9 @@ class _HistoryScanner:
 
         if self._prefix and self._is_listed(revision, key):
             self._record_overwrite(revision, key, previous_write, record)
-        if self._with_ranges:
-            restorable = self._restorable_writes.pop(key, previous_write)
-            if choose_restorable_write(restorable, write, record) != write:
-                self._restorable_writes[key] = restorable
+        restorable = self._restorable_writes.pop(key, previous_write)
+        if choose_restorable_write(restorable, write, record) != write:
+            self._restorable_writes[key] = restorable
 
     def _reserve_memory(self, key: bytes) -> None:
         """Account for another key in memory, and raise Refused if it does not fit."""
@@ -266,7 +259,7 @@ class _HistoryScanner:
             last_written_at = 0
             for _, key, written_at in deletions:
                 is_rewritten = key in self._last_writes or (key in repeated and repeated[key] > revision)
-                if is_rewritten and self._with_ranges:
+                if is_rewritten:
                     self._skipped_deletions.add("rewritten", revision, key)
                 else:
                     keys.append(key)
@@ -277,27 +270,20 @@ class _HistoryScanner:
 
     def list_other_changes(self) -> KeyChanges:
         """Return the overwrites, and the changes that a restore would skip. Call this after ``iter_requests``."""
-        skipped = self._skipped_deletions.summarize(self.clock)
-
         return KeyChanges(
             overwrites=tuple(self._iter_overwrites()),
             overwrite_count=self._overwrite_count,
-            skipped_count=sum(summary.count for summary in skipped),
-            skipped_deletions=skipped,
+            skipped_deletions=self._skipped_deletions.summarize(self.clock),
             skipped_overwrites=self._skipped_overwrites.summarize(self.clock),
         )
 
     def _iter_overwrites(self) -> Iterator[Overwrite]:
         """Yield the latest overwrites, each with another key that its restore would include."""
         prefixes = {key: key_history.convert_to_argument(key) for key in self._overwrites}
-        any_prefix = tuple(prefixes.values())
-        existing_keys = [] if self._with_ranges else [*self._last_writes]
-        existing_keys = [key for key in existing_keys if key.startswith(any_prefix)]
 
         for key, overwrites in self._overwrites.items():
             encoded = encode_key(key[: key_history.MAX_PREFIX_BYTES])
             for revision, changed_keys in overwrites:
-                candidates = changed_keys if self._with_ranges else existing_keys
-                others = (other for other in candidates if other != key and other.startswith(prefixes[key]))
+                others = (other for other in changed_keys if other != key and other.startswith(prefixes[key]))
                 other_name = format_key(next(others, b""))
-                yield Overwrite(self.clock.locate(revision), encoded, other_name, self._with_ranges)
+                yield Overwrite(self.clock.locate(revision), encoded, other_name)

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.recovery import snapshot_index
-from tests.support.account.services import Document
 from tests.support.account.terminal import Terminal
 from tests.support.processes.key_history import Cluster, list_commands
 from tests.support.processes.prefix_restore import PREFIX
@@ -337,34 +336,6 @@ def test_overwrite_resets_only_its_key_or_names_the_other(cluster: Cluster) -> N
     (command,) = (command for command in list_commands(report) if "--prefix /u/ann " in command)
     run_in_shell(cluster, command)
     assert read_client_keys(cluster) == expected
-
-
-# --- Other releases ---
-
-
-def test_entries_without_ranges_restore_the_last_values_newest_first(cluster: Cluster) -> None:
-    """An earlier command sends no ``with_ranges``, and an earlier function ignores it."""
-    invoke_provider = cluster.account.lambda_.functions["etcd-etcd-resize"]
-
-    def invoke_without_ranges(event: Document) -> object:
-        event["restore_prefix"].pop("with_ranges", None)
-        return invoke_provider(event)
-
-    cluster.account.lambda_.functions["etcd-etcd-resize"] = invoke_without_ranges
-    cluster.member.put({KEY: b"old", OTHER_KEY: b"old", PREFIX + b"leased": b"old"})
-    cluster.client.delete(KEY)
-    cluster.put(OTHER_KEY, b"new")
-    cluster.client.delete(OTHER_KEY)
-    lease = cluster.client.lease(3600)
-    cluster.client.put(PREFIX + b"leased", b"new", lease=lease)
-    lease.revoke()
-
-    report = run_history(cluster)
-
-    assert "Run the commands in this order, newest first" in report
-    assert re.findall(r"--before (.*)", report) == ["r5", "r3"]
-    undo_deletions(cluster, report)
-    assert cluster.read_keys() == {KEY: b"old", OTHER_KEY: b"new"}
 
 
 # --- Snapshots and periods ---

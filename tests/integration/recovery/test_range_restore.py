@@ -17,16 +17,16 @@ import pytest
 from etcd_resize.model.recovery.prefix_restore import SNAPSHOT_FILE, format_run_folder
 from etcd_resize.recovery import prefix_restore, snapshot_index
 from scripts.history import RELEASED_COMMITS, ROOT, require_release
+from tests.support.account.stack_kinds import PREVIOUS_RELEASE
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.builders.events import STATE_PREFIX
-from tests.support.processes.key_history import Cluster
+from tests.support.processes.key_history import Cluster, list_commands
 from tests.support.processes.prefix_restore import PREFIX
 
 pytestmark = pytest.mark.integration
 
 A, B, C, D = (PREFIX + name for name in (b"a", b"b", b"c", b"d"))
 PROVIDER = "etcd-etcd-resize"
-RELEASE_WITHOUT_RANGES = "0.19.0"
 RUN_RELEASED_FUNCTION = """
 import json, pathlib, sys
 from etcd_resize.recovery import prefix_restore
@@ -229,9 +229,9 @@ def test_few_keys_among_many_are_restored_in_several_steps_with_little_memory(
 
 
 def load_released_function(cluster: Cluster, folder: Path) -> Callable[[Mapping[str, Any]], object]:
-    """Return the provider function of the last release without ranges. It runs with that release's test support."""
-    require_release(RELEASE_WITHOUT_RANGES)
-    archive = subprocess.check_output(["git", "archive", RELEASED_COMMITS[RELEASE_WITHOUT_RANGES]], cwd=ROOT)
+    """Return the provider function of the previous release. It runs with that release's test support."""
+    require_release(PREVIOUS_RELEASE)
+    archive = subprocess.check_output(["git", "archive", RELEASED_COMMITS[PREVIOUS_RELEASE]], cwd=ROOT)
     folder.mkdir()
     subprocess.run(["tar", "-xf", "-", "-C", folder], input=archive, check=True)
     bucket = cluster.member.folder / "bucket"
@@ -254,35 +254,17 @@ def load_released_function(cluster: Cluster, folder: Path) -> Callable[[Mapping[
 
 
 @pytest.mark.long
-def test_rollback_between_two_requests_never_widens_the_restore(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_history_and_its_command_work_with_the_function_of_the_previous_release(
+    cluster: Cluster, tmp_path: Path
 ) -> None:
-    cluster.member.put(dict.fromkeys([A, B, C, D], b"old"))
-    revisions = delete_keys(cluster, A, B)
-    delete_keys(cluster, C)
+    cluster.member.put(dict.fromkeys([A, B], b"old"))
+    first, last = delete_keys(cluster, A, B)
     cluster.take_snapshot()
-    delete_keys(cluster, D)
-    monkeypatch.setattr(prefix_restore, "COMPARE_KEYS", 1)
-    monkeypatch.setattr(prefix_restore, "COMPARE_RESERVE_SECONDS", 1000)
+    cluster.account.lambda_.functions[PROVIDER] = load_released_function(cluster, tmp_path / "release")
 
-    functions = cluster.account.lambda_.functions
-    current, released = functions[PROVIDER], load_released_function(cluster, tmp_path / "release")
+    terminal = cluster.account.run("etcd-resize history")
 
-    def restore_with_rollback(requests_before_rollback: int) -> Terminal:
-        remaining = iter([current] * requests_before_rollback)
-
-        def invoke(event: Mapping[str, Any]) -> object:
-            function = next(remaining, released)
-            return function(event)
-
-        functions[PROVIDER] = invoke
-        return run_restore(cluster, revisions)
-
-    # The requests create the secret, begin, compare twice, and write.
-    assert "cannot restore a range" in restore_with_rollback(1).stderr
-    assert "do not understand this request" in restore_with_rollback(2).stderr
-    assert "do not understand this request" in restore_with_rollback(3).stderr
-    assert cluster.read_keys() == {}
-
-    assert restore_with_rollback(4).exit_status == 0
+    (command,) = list_commands(terminal.stdout)
+    assert f"--before r{first}-{last}" in command
+    assert cluster.account.run(f"{command} --yes").exit_status == 0
     assert cluster.read_keys() == {A: b"old", B: b"old"}

@@ -206,7 +206,7 @@ def show_history() -> str:
     )
 
     changes = KeyChanges((deletion,), routines=(routine,))
-    history = SnapshotHistory(48100, 48230, int(NOW) - 4500, changes, has_ranges=True)
+    history = SnapshotHistory(48100, 48230, int(NOW) - 4500, changes)
     account = create_account_with_responses(
         {"begin-history": {"RecoveredAt": 0}, "read-history": {"History": to_dict(history)}}
     )
@@ -230,11 +230,7 @@ def show_prefix_restore() -> str:
     account = create_account_with_responses(
         {
             "begin-history": {"RecoveredAt": 0},
-            "begin": {
-                "Plan": to_dict(PrefixRestorePlan(1, 48231, "")),
-                "RecoveredAt": 0,
-                "KnowsRanges": True,
-            },
+            "begin": {"Plan": to_dict(PrefixRestorePlan(1, 48231, "")), "RecoveredAt": 0},
             "compare-range": {"Plan": to_dict(plan), "Obstacle": ""},
             "write": {"Progress": to_dict(PrefixRestoreProgress("", 1, 2))},
         }

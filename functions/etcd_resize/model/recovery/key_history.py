@@ -27,17 +27,14 @@ class KeyGroup:
 
     prefix: str
     count: int
-    first_revision: int = 0
-    last_revision: int = 0
-    """The end of the range that selects these keys under the prefix, or 0 if the function has listed no ranges."""
+    first_revision: int
+    last_revision: int
+    """The end of the range that selects these keys under the prefix."""
 
 
 @dataclass(frozen=True)
 class Deletion:
-    """Keys that were deleted together.
-
-    If its groups have no ranges, the revision before ``start`` has the last value of each key.
-    """
+    """Keys that were deleted together."""
 
     start: Moment
     groups: tuple[KeyGroup, ...]
@@ -78,8 +75,8 @@ class Overwrite:
     key: str
     other_key: str = ""
     """The printable name of another key that a restore with this key as its prefix includes, if there is one."""
-    has_range: bool = False
-    """Whether that restore names only this revision, instead of the whole state before it."""
+    has_range: bool = True
+    """Always true. Without it, the command of release 0.20 would print a restore that resets other keys, too."""
 
 
 @dataclass(frozen=True)
@@ -94,8 +91,6 @@ class KeyChanges:
     overwrites: tuple[Overwrite, ...] = ()
     overwrite_count: int = 0
     """The number of all overwrites, including those that are left out."""
-    skipped_count: int = 0
-    """The number of deleted keys that a restore would skip."""
     routines: tuple[Summary, ...] = ()
     """The directories with constant deletions."""
     skipped_deletions: tuple[Summary, ...] = ()
@@ -112,5 +107,5 @@ class SnapshotHistory:
     first_time: int
     """The first time that was recorded after the compaction."""
     changes: KeyChanges
-    has_ranges: bool = False
-    """Whether the entries are meant for ranges of revisions. Only then are skipped changes summarized."""
+    has_ranges: bool = True
+    """Always true. Without it, the command of release 0.20 would advise undoing all entries."""

@@ -52,20 +52,14 @@ class DeleteRequest:
     revision: int
     keys: Sequence[bytes]
     written_at: int
-    """The last revision that has created one of the keys, or without ranges, written one. The keys join no entry
-    that had begun by then."""
+    """The last revision that has created one of the keys. The keys join no entry that had begun by then."""
 
 
 def group_deletions(
-    requests: Iterable[DeleteRequest],
-    loops: DeletionLoops,
-    clock: HistoryClock,
-    prefix: bytes,
-    *,
-    with_ranges: bool,
+    requests: Iterable[DeleteRequest], loops: DeletionLoops, clock: HistoryClock, prefix: bytes
 ) -> KeyChanges:
     """Return the entries under the user's prefix. The oldest request must come first."""
-    grouper = _DeletionGrouper(loops, clock, prefix, with_ranges=with_ranges)
+    grouper = _DeletionGrouper(loops, clock, prefix)
     for request in requests:
         grouper.add_request(request)
     return select_changes(grouper.list_changes(), prefix)
@@ -205,13 +199,10 @@ class _Series:
 class _DeletionGrouper:
     """A collector that merges requests into entries."""
 
-    def __init__(
-        self, loops: DeletionLoops, clock: HistoryClock, prefix: bytes, *, with_ranges: bool
-    ) -> None:
+    def __init__(self, loops: DeletionLoops, clock: HistoryClock, prefix: bytes) -> None:
         self._loops = loops
         self._clock = clock
         self._prefix = prefix
-        self._with_ranges = with_ranges
         self._series = dict[bytes, dict[_Kind, _Series]]()
         self._directory_lengths = set[int]()
 
@@ -283,7 +274,7 @@ class _DeletionGrouper:
 
     def _convert_series(self, series: _Series) -> KeyChanges:
         is_routine = series.is_constant or series.entry_count > MAX_ENTRIES_PER_DIRECTORY
-        if not (is_routine and self._with_ranges) or self._is_selected(series):
+        if not is_routine or self._is_selected(series):
             deletions = tuple(map(self._convert_entry, series.entries))
             return KeyChanges(deletions, series.omitted.count, series.omitted.encode_prefixes())
 
@@ -295,7 +286,7 @@ class _DeletionGrouper:
     def _convert_entry(self, entry: _Entry) -> Deletion:
         groups = []
         for command in sorted(entry.commands, key=lambda command: command.prefix):
-            revisions = (command.first_revision, command.last_revision) if self._with_ranges else ()
+            revisions = (command.first_revision, command.last_revision)
             groups.append(KeyGroup(encode_key(command.prefix), command.count, *revisions))
 
         return Deletion(

@@ -171,7 +171,6 @@ def select_changes(periods: Sequence[KeyChanges], prefix: bytes) -> KeyChanges:
         omitted_prefixes=omitted.encode_prefixes(),
         overwrites=_select_overwrites((entry for period in periods for entry in period.overwrites), prefix),
         overwrite_count=sum(period.overwrite_count for period in periods),
-        skipped_count=sum(period.skipped_count for period in periods),
         routines=tuple(routines[:limit]),
         skipped_deletions=_select_skipped(entry for period in periods for entry in period.skipped_deletions),
         skipped_overwrites=_select_skipped(

@@ -1,15 +1,19 @@
-"""Test that the command's requests and their responses keep the JSON of release 0.19."""
+"""Test that the command's requests and their responses keep their JSON, and that an unknown one is refused."""
 
 from __future__ import annotations
 
 import io
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import fields
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from etcd_resize.errors import MalformedRecord
 from etcd_resize.handlers import maintenance
 from etcd_resize.maintenance import client_certificates
 from etcd_resize.model.certificates import certificate_operations as certificates
@@ -20,9 +24,11 @@ from etcd_resize.model.maintenance import maintenance_operations as upkeep
 from etcd_resize.model.recovery import prefix_restore as keys
 from etcd_resize.model.recovery.key_history import KeyChanges, SnapshotHistory
 from etcd_resize.model.recovery.request import RecoveryRequest
-from etcd_resize_cli.cloud.functions.invocations import send_request
+from etcd_resize_cli.cloud.functions.invocations import invoke_function, send_request
 from etcd_resize_cli.errors import CommandError
+from scripts.history import ROOT, extract_release
 from tests.support.account.fake_account import FakeAccount
+from tests.support.account.stack_kinds import PREVIOUS_RELEASE
 from tests.support.fakes.builders.described_stack import STACK
 
 CLIENT = {"stack": "s", "name": "orders"}
@@ -113,8 +119,8 @@ RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any
      {"Progress": to_dict(keys.PrefixRestoreProgress())}),
     (keys.BeginHistory(*RUN_ARGUMENTS), "resize", {"restore_prefix": {**RUN, "action": "begin-history"}},
      {"RecoveredAt": 1.5}),
-    (keys.ReadHistory(*RUN_ARGUMENTS, before_revision=5), "resize",
-     {"restore_prefix": {**RUN, "action": "read-history", "before_revision": 5}},
+    (keys.ReadHistory(*RUN_ARGUMENTS, with_ranges=True, before_revision=5), "resize",
+     {"restore_prefix": {**RUN, "action": "read-history", "with_ranges": True, "before_revision": 5}},
      {"History": to_dict(SnapshotHistory(1, 9, 0, KeyChanges()))}),
     (IsolationRequest("s", ("etcd-1",)), "resize", {"isolate": {"stack": "s", "members": ["etcd-1"]}},
      {"etcd-1": "s3://b/k"}),
@@ -189,3 +195,86 @@ def test_refusal_or_unexpected_response_becomes_one_message(response: object, re
 def test_response_may_lack_optional_keys_and_keeps_unknown_keys() -> None:
     response = {"Authentication": "enabled", "Users": {}, "Unowned": [], "Later": 1}
     assert to_dict(send_request(create_account(response).connect(), STACK, upkeep.ListUsers())) == response
+
+
+# --- Requests that a function does not know ---
+
+UNKNOWN_REQUESTS: list[tuple[str, dict[str, Any]]] = [
+    ("provider", {"later": {"stack": "s"}}),
+    ("provider", {"client": {"stack": "s", "name": "orders", "action": "later"}}),
+    ("provider", {"restore_prefix": {**RUN, "action": "later"}}),
+    ("maintenance", {"action": "later"}),
+    ("etcd_proxy", {"do": "later", "told": {}}),
+]
+"""The module of a handler, and an event that it does not know."""
+
+INVOKE_HANDLERS = """
+import importlib, json, os, pathlib, sys, types
+
+os.environ.update(BUCKET="bucket", STATE_PREFIX="s", AWS_DEFAULT_REGION="eu-west-1")
+context = types.SimpleNamespace(
+    invoked_function_arn="arn:aws:lambda:eu-west-1:123456789012:function:etcd",
+    get_remaining_time_in_millis=lambda: 900_000,
+)
+
+results = []
+for name, event in json.load(sys.stdin):
+    module = importlib.import_module(f"etcd_resize.handlers.{name}")
+    assert pathlib.Path(module.__file__).is_relative_to(pathlib.Path.cwd())
+    module.create_services = lambda: None  # An unknown request must not reach AWS.
+    try:
+        results.append([module.handler(event, context), False])
+    except Exception as error:
+        results.append([{"errorType": type(error).__name__, "errorMessage": str(error)}, True])
+print(json.dumps(results))
+"""
+
+
+@pytest.mark.parametrize("release", [PREVIOUS_RELEASE, "current"])
+def test_unknown_request_gets_the_advice_to_update_the_stack(release: str, tmp_path: Path) -> None:
+    folder = ROOT if release == "current" else tmp_path
+    if release != "current":
+        extract_release(release, folder)
+
+    output = subprocess.check_output(
+        [sys.executable, "-c", INVOKE_HANDLERS],
+        input=json.dumps(UNKNOWN_REQUESTS).encode(),
+        cwd=folder / "functions",
+    )
+
+    results = json.loads(output.splitlines()[-1])
+    for (name, event), (response, failed) in zip(UNKNOWN_REQUESTS, results, strict=True):
+        account = create_account(response, failed=failed).connect()
+        with pytest.raises(CommandError, match=r"update the stack with etcd-resize deploy$") as refusal:
+            invoke_function(account, STACK, name, event)
+        assert (refusal.value.kind, refusal.value.command) == ("outdated", "etcd-resize deploy")
+
+
+def test_invalid_argument_is_not_blamed_on_the_release() -> None:
+    response = {"errorType": "InvalidRequest", "errorMessage": "the name is invalid"}
+
+    with pytest.raises(CommandError, match=r"^the name is invalid$"):
+        invoke_function(create_account(response, failed=True).connect(), STACK, "upkeep", {})
+
+
+def test_handlers_that_ignore_an_unknown_action_get_no_new_request() -> None:
+    """In a stack of the previous release, such a request would start a health check or a recovery instead."""
+    requests = {
+        (request.envelope or request.function, request.wire_name)
+        for request, *_ in RECORDING
+        if request.function in {"health", "check"} or request.envelope in {"recover", "isolate"}
+    }
+
+    assert requests == {
+        ("health", ""),
+        ("health", "look"),
+        ("check", ""),
+        ("check", "prefixes"),
+        ("recover", ""),
+        ("isolate", ""),
+    }
+
+
+def test_history_is_refused_to_a_command_that_knows_no_ranges() -> None:
+    with pytest.raises(MalformedRecord, match="with_ranges"):
+        from_dict(keys.ReadHistory, {**RUN, "action": "read-history"})

@@ -127,17 +127,6 @@ def test_no_key_is_written_if_the_comparison_has_ignored_the_revision(
     assert function.requests[-1]["action"] == "compare"
 
 
-def test_range_is_refused_before_the_copy_if_the_function_does_not_know_ranges(
-    account: FakeAccount, function: ScriptedFunction
-) -> None:
-    function.responses = [BEGUN]
-
-    terminal = account.run("etcd-resize restore s3://bucket/monday.db --prefix /a/ --before r5-7 --yes")
-
-    assert (terminal.exit_status, "cannot restore a range" in terminal.stderr) == (1, True)
-    assert not account.list_requests("copy_object")
-
-
 @pytest.mark.parametrize("confirmed", [None, RevisionRange(5, 8)])
 @pytest.mark.parametrize("position", [0, 1])
 def test_no_key_is_written_unless_each_comparison_confirms_the_range(
@@ -146,7 +135,7 @@ def test_no_key_is_written_unless_each_comparison_confirms_the_range(
     plans = [replace(PLAN, next_key=next_key, revisions=RevisionRange(5, 7)) for next_key in ("L2E=", None)]
     plans[position] = replace(plans[position], revisions=confirmed)
     comparisons = [{**COMPARED, "Plan": to_dict(plan)} for plan in plans]
-    function.responses = [{}, {**BEGUN, "KnowsRanges": True}, *comparisons]
+    function.responses = [{}, BEGUN, *comparisons]
 
     terminal = account.run("etcd-resize restore s3://bucket/monday.db --prefix /a/ --before R5-r7 --yes")
 

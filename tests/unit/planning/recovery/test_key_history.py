@@ -42,7 +42,7 @@ class History:
     def group(self, prefix: bytes = b"") -> KeyChanges:
         """Return the entries, and assert that the commands of each select as many keys as it counts."""
         loops = DeletionLoops(((request.revision, request.keys[0]) for request in self.requests), self._clock)
-        changes = group_deletions(self.requests, loops, self._clock, prefix, with_ranges=True)
+        changes = group_deletions(self.requests, loops, self._clock, prefix)
 
         all_selected = list[bytes]()
         for deletion in changes.deletions:
@@ -170,7 +170,7 @@ def test_key_that_the_first_request_of_an_entry_has_written_begins_another(
     requests = [DeleteRequest(10, [b"/a/1"], 2), DeleteRequest(11, [b"/a/2"], written_at)]
 
     clock = HistoryClock()
-    changes = group_deletions(requests, DeletionLoops([], clock), clock, b"", with_ranges=False)
+    changes = group_deletions(requests, DeletionLoops([], clock), clock, b"")
 
     assert len(changes.deletions) == entry_count
 
