@@ -1,6 +1,6 @@
-# The resources of release 0.19 that template.yaml no longer has. The roles must still allow them: an update from 0.19
-# deletes them, an update to 0.19 creates them, and one role serves all stacks of an account. Only the properties from
-# which permissions are derived are listed.
+# What releases 0.19 and 0.20 have, and template.yaml no longer has. The roles must still allow it, because one role
+# serves all stacks of an account, and an older stack passes through these releases. Only the properties from which
+# permissions are derived are listed.
 
 Resources:
   ClusterHealth:
@@ -34,3 +34,6 @@ Resources:
                 Resource:
                   - !Sub arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-health
                   - !Sub arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-upkeep
+              - Effect: Allow # NetworkRole had this statement. An entry of that name would hide the current role.
+                Action: cloudformation:ListStackResources
+                Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}/*

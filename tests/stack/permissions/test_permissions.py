@@ -29,7 +29,6 @@ UNUSED_PERMISSIONS = {
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
     ("ec2:StopInstances", ""): ONLY_FOR_RECOVERY,
     ("ec2:GetConsoleOutput", ""): "only when an instance does not answer",
-    ("cloudformation:ListStackResources", ""): "only when an update adds a resource to an existing stack",
     (
         "ec2:ModifyNetworkInterfaceAttribute",
         "",
