@@ -1,4 +1,4 @@
-"""Update a stack of the last release to this one, and run the command of each on a stack of the other."""
+"""Update a stack of the last release, manage it with this command, and check that its command does no harm."""
 
 from __future__ import annotations
 
@@ -296,27 +296,26 @@ def test_update_and_its_rollback_touch_no_instance_or_interface_of_a_blue_and_a_
     world.delete()
 
 
-def exercise_command(shell: DocShell, world: World, command: str, client: str, size: int) -> None:
-    """Check, resize and restore a stack, and issue a certificate, with this command in place of ``etcd-resize``."""
+def exercise_command(shell: DocShell, world: World) -> None:
+    """Check, resize and restore a stack, and issue a certificate."""
 
     def run(arguments: str) -> str:
-        return shell.run_commands(
-            [f"{command} --stack {world.stack} {arguments}"], answers=f"{world.stack}\n"
-        )
+        return shell.run_commands([f"etcd-resize {arguments}"], answers=f"{world.stack}\n")
 
     snapshot = re.findall(r"s3://\S+\.db", run("snapshot"))[-1]
     with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
         etcd.put("k/after the snapshot", "a")
     run(f"restore {snapshot}")
     assert read_test_keys(world) == {b"kept"}
-    run(f"client add {client}")
-    run(f"resize {size}")
-    assert try_credentials_on_each_member(read_issued_credentials(shell, client), world) == [True] * size
-    assert f"{size} of {size} members are healthy" in run("status")
+
+    run("client add orders")
+    run("resize 2")
+    assert try_credentials_on_each_member(read_issued_credentials(shell, "orders"), world) == [True, True]
+    assert "2 of 2 members are healthy" in run("status")
 
 
 @pytest.mark.long
-def test_this_command_works_on_the_last_release_and_its_command_works_on_this_one(
+def test_this_command_works_on_the_last_release_whose_command_cannot_undo_the_update(
     release: BuiltRelease, new_world: NewWorld, tmp_path: Path
 ) -> None:
     playground, world = release.playground, new_world(release.playground, "mixed")
@@ -325,14 +324,12 @@ def test_this_command_works_on_the_last_release_and_its_command_works_on_this_on
     with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
         etcd.put("kept", "a")
     shell = DocShell(world, tmp_path).use_policy("on-call")
-    exercise_command(shell, world, "etcd-resize", "orders", 2)
+    exercise_command(shell, world)
     revoke_rules(world, "MemberSecurityGroup", "ingress", port=2378)
     assert "has no rule" not in follow_advice(shell, shell.run_commands(["! etcd-resize status"]))
 
-    # The new member advertises the cluster's name, too.
-    assert playground.deploy(world.stack, {"ClusterSize": "2", "Replace1": "green"}).ok
+    assert playground.deploy(world.stack, {"ClusterSize": "2"}).ok
     released_command = install_released_command(release, tmp_path / "released")
-    exercise_command(shell, world, released_command, "billing", 1)
 
     machines, administrator = world.fingerprint_machines(), DocShell(world, tmp_path / "administrator")
     printed = administrator.run_commands([f"! {released_command} --stack {world.stack} deploy"])
@@ -585,8 +582,7 @@ def test_update_and_rollback_keep_the_email_subscription_and_fire_no_alarm(
         (subject,) = list_alarm_subjects()
         assert "AutomaticRestartAlarm" in subject
 
-    released_command = install_released_command(release, tmp_path / "released")
-    status = shell.run_commands([f"{released_command} --stack mailed status"])
+    status = shell.run_commands(["etcd-resize status"])
     assert "mailed is fine" in status
     assert "mailed-1 was restarted automatically" in status
     world.delete()

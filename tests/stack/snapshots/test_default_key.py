@@ -111,7 +111,7 @@ def test_snapshot_of_an_update_from_the_last_release_restores_after_its_rollback
     world = new_world(playground, name)
     administrator = DocShell(world, tmp_path / "administrator")
     released = install_released_command(release, tmp_path / "released")
-    role_command = f"{released} role --prefix {prefix}" if prefix else f"{released} role"
+    role_command = f"{released} role --prefix {prefix}" if prefix else f"{released} role --whole-account"
     administrator.run_verbatim(
         [role_command, f"{role_command} --stack {name} --policy on-call > policy.json"]
     )
@@ -139,7 +139,7 @@ def test_snapshot_of_an_update_from_the_last_release_restores_after_its_rollback
     assert read_test_keys(world) == {b"kept"}
 
     operator.run_commands(["etcd-resize deploy --yes ClusterSize=1"])
-    assert read_key_of_snapshot(world, take_snapshot(operator)) == get_own_key(world) != first_key
+    assert read_key_of_snapshot(world, take_snapshot(operator)) == get_own_key(world) == first_key
     operator.run_commands([f"etcd-resize restore {snapshot} --yes"])
     assert read_test_keys(world) == {b"kept"}
     assert "KMS key" not in operator.run_verbatim([f"{released} --stack {name} status"])
