@@ -103,7 +103,7 @@ class DeniedCall:
 
 
 @dataclass(frozen=True)
-class Grant:
+class AdvisedGrant:
     """A statement that allows a denied call."""
 
     actions: tuple[str, ...]
@@ -170,7 +170,7 @@ def _infer_tagging_call(failure: StackFailure) -> DeniedCall:
     return DeniedCall(actions, f"arn:{partition}:{arn.format(region=region, account=account, name=name)}")
 
 
-def build_grant(call: DeniedCall, failure: StackFailure, prefix: str, stack_name: str) -> Grant | None:
+def build_grant(call: DeniedCall, failure: StackFailure, prefix: str, stack_name: str) -> AdvisedGrant | None:
     """Return the narrowest grant that allows the call in the next attempt, or None if an administrator must decide.
 
     ``prefix`` is that of the service role, and is empty for the whole-account role.
@@ -184,10 +184,10 @@ def build_grant(call: DeniedCall, failure: StackFailure, prefix: str, stack_name
     name_prefix = prefix or (f"{stack_name}-" if call.is_from_function else "")
     action = call.actions[-1]  # Among the actions for tagging, the reads come first.
     if resource := choose_grant_resource(action, call.resource, name_prefix, stack_name):
-        return Grant(call.actions, resource)
+        return AdvisedGrant(call.actions, resource)
 
     if call.resource == "*" and not action.startswith(("iam:", "sts:")) and ":Get" not in action:
-        return Grant(call.actions, "*", is_broad=True)
+        return AdvisedGrant(call.actions, "*", is_broad=True)
     return _build_grant_by_id(call, failure, prefix, stack_name)
 
 
@@ -216,16 +216,18 @@ def choose_grant_resource(action: str, resource: str, prefix: str, stack_name: s
     return f"{own[0].removesuffix('-')}*{generated[1]}*" if generated else ""
 
 
-def _build_grant_for_new_key(actions: tuple[str, ...], prefix: str) -> Grant:
+def _build_grant_for_new_key(actions: tuple[str, ...], prefix: str) -> AdvisedGrant:
     """Return a grant for a key that has no ARN yet. It holds whichever of its condition keys KMS supplies."""
     condition = {"ForAllValues:StringNotLike": {"kms:ResourceAliases": "alias/*"}}
     if prefix:
         tags = (f"aws:RequestTag/{PREFIX_TAG}", f"aws:ResourceTag/{PREFIX_TAG}")
         condition["StringEqualsIfExists"] = dict.fromkeys(tags, prefix)
-    return Grant(actions, "*", condition, is_broad=True)
+    return AdvisedGrant(actions, "*", condition, is_broad=True)
 
 
-def _build_grant_by_id(call: DeniedCall, failure: StackFailure, prefix: str, stack_name: str) -> Grant | None:
+def _build_grant_by_id(
+    call: DeniedCall, failure: StackFailure, prefix: str, stack_name: str
+) -> AdvisedGrant | None:
     """Return a grant for a resource that has a random ID, or None if the resource has a name."""
     if (arn := _ARN_WITH_ID_PATTERN.fullmatch(call.resource)) is None:
         return None
@@ -235,11 +237,11 @@ def _build_grant_by_id(call: DeniedCall, failure: StackFailure, prefix: str, sta
     all_of_type = f"{call.resource.removesuffix(arn['id'])}*"
     if arn["type"] == "key" and call.is_from_function and failure.is_creation:
         own_keys = {"StringEquals": {f"aws:ResourceTag/{PREFIX_TAG}": prefix}} if prefix else {}
-        return Grant(call.actions, all_of_type, own_keys, is_broad=not prefix)
+        return AdvisedGrant(call.actions, all_of_type, own_keys, is_broad=not prefix)
     if arn["id"] != "*" and not gets_new_id:
-        return Grant(call.actions, call.resource)
+        return AdvisedGrant(call.actions, call.resource)
 
     # The tag may be the very thing that is missing, so it can only exclude the resources of other stacks.
     owner = {"aws:ResourceTag/aws:cloudformation:stack-name": f"{prefix or stack_name}*"}
     condition = {"StringLikeIfExists": owner} if ":ec2:" in call.resource else {}
-    return Grant(call.actions, all_of_type, condition, is_broad=True)
+    return AdvisedGrant(call.actions, all_of_type, condition, is_broad=True)

@@ -23,7 +23,13 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis.actions import Action, AwsCommand, Subcommand
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
-from etcd_resize_cli.diagnosis.remedies.grants import Cause, DeniedCall, Grant, build_grant, parse_denied_call
+from etcd_resize_cli.diagnosis.remedies.grants import (
+    AdvisedGrant,
+    Cause,
+    DeniedCall,
+    build_grant,
+    parse_denied_call,
+)
 
 POLICIES_PARAMETER = "ManagedPolicyArns"
 BROAD_GRANT_WARNING = (
@@ -60,7 +66,7 @@ class MissingGrants:
         return bool(updated_at and updated_at > max(failure.at for failure in self.denied_calls))
 
     @property
-    def role_grants(self) -> list[Grant]:
+    def role_grants(self) -> list[AdvisedGrant]:
         """Return the grants that a policy on the service role can give, in a stable order and without duplicates."""
         grants = (
             self.find_grant(failure)
@@ -82,12 +88,12 @@ class MissingGrants:
         checksum = hashlib.sha256(self.policy_document.encode()).hexdigest()[:8]
         return f"{self.role.arn.partition(':role/')[0]}:policy/{self.role.name}-extra-{checksum}"
 
-    def find_grant(self, failure: StackFailure) -> Grant | None:
+    def find_grant(self, failure: StackFailure) -> AdvisedGrant | None:
         """Return the statement that allows the call of this failure, or None if none is known to help."""
         stack_name = parse_stack_name(failure.top_stack_id) or failure.stack
         return build_grant(self.denied_calls[failure], failure, self.role.prefix, stack_name)
 
-    def advise(self, failure: StackFailure) -> tuple[str, Grant | None]:
+    def advise(self, failure: StackFailure) -> tuple[str, AdvisedGrant | None]:
         """Return what the user should do about a failure, and the grant to which that text refers, if any."""
         call = self.denied_calls[failure]
         if self.role.is_outdated:
