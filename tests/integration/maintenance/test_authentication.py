@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import json
 import re
+import ssl
 import subprocess
-from collections.abc import Iterator
+from base64 import b64encode
+from collections.abc import Iterator, Mapping
+from contextlib import closing
 from dataclasses import replace
+from http import HTTPStatus
+from http.client import HTTPResponse, HTTPSConnection
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 from cryptography import x509
@@ -109,6 +115,27 @@ class ManagedCluster:
         )
         return process.stdout
 
+    def post_to_gateway(self, path: str, body: object, headers: Mapping[str, str]) -> HTTPResponse:
+        """Send a request to etcd's JSON gateway with the client's certificate, and return the unread response.
+
+        Unlike most HTTP libraries, ``http.client`` adds no ``Accept`` header.
+        """
+        context = ssl.create_default_context(cafile=self.bundle["ETCDCTL_CACERT"])
+        context.load_cert_chain(self.bundle["ETCDCTL_CERT"], self.bundle["ETCDCTL_KEY"])
+
+        connection = HTTPSConnection(urlsplit(self.members[0].client_url).netloc, timeout=30, context=context)
+        connection.request("POST", f"/v3/{path}", json.dumps(body), {"Connection": "close", **headers})
+        return connection.getresponse()
+
+    def log_in_to_gateway(self, user: str) -> dict[str, str]:
+        """Log in to the JSON gateway, and return the header with the user's token."""
+        with self.post_to_gateway("auth/authenticate", {"name": user, "password": PASSWORD}, {}) as response:
+            return {"Authorization": json.load(response)["token"]}
+
+
+def encode(text: str) -> str:
+    return b64encode(text.encode()).decode()
+
 
 @pytest.fixture
 def cluster(etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[ManagedCluster]:
@@ -156,11 +183,48 @@ def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster)
         "Unowned": ["/service/forgotten/", "/service/orders1/", "single"],
         "LockedOut": [],
     }
-    cluster.run_maintenance("remove-user", user="orders")
+    assert_gateway_gives_only_permitted_keys(cluster, {"Accept": "application/json"})
+    assert_gateway_gives_only_permitted_keys(cluster, {})
+    cluster.run_maintenance("add-user", user="admin", root="yes", password=PASSWORD)
+    assert_open_watch_outlives_its_user(cluster)
     assert "authentication failed" in cluster.run_etcdctl("get", "/service/orders/leader", user="orders")
     assert "theirs" in cluster.run_etcdctl("get", "/service/orders2/leader", user="orders2")
     cluster.run_maintenance("disable-auth")
     assert "own" in cluster.run_etcdctl("get", "/service/orders/leader", user="")
+
+
+def assert_gateway_gives_only_permitted_keys(cluster: ManagedCluster, accept: Mapping[str, str]) -> None:
+    """Assert that the JSON gateway serves the key of ``orders2`` to its own user, and to no other client."""
+    key = {"key": encode("/service/orders2/leader")}
+    reads = {
+        "kv/range": key,
+        "kv/txn": {"success": [{"request_range": key}]},
+        "watch": {"create_request": {**key, "start_revision": 1}},
+    }
+    administration = {"auth/user/list": {}, "maintenance/snapshot": {}}
+
+    with cluster.post_to_gateway(
+        "kv/range", key, {**cluster.log_in_to_gateway("orders2"), **accept}
+    ) as response:
+        assert (response.status, encode("theirs") in response.read().decode()) == (HTTPStatus.OK, True)
+
+    for login in ({}, cluster.log_in_to_gateway("orders")):
+        for path, body in (reads | administration).items():
+            with cluster.post_to_gateway(path, body, {**login, **accept}) as response:
+                first_message = response.readline().decode()
+            assert re.search("permission denied|user name (is empty|not found)", first_message), (path, login)
+
+
+def assert_open_watch_outlives_its_user(cluster: ManagedCluster) -> None:
+    """Remove the user ``orders``, and assert that its watch continues, as ``etcd-resize user remove`` says."""
+    request = {"create_request": {"key": encode("/service/orders/leader")}}
+
+    with closing(cluster.post_to_gateway("watch", request, cluster.log_in_to_gateway("orders"))) as watch:
+        assert json.loads(watch.readline())["result"]["created"]
+        cluster.run_maintenance("remove-user", user="orders")
+
+        assert "OK" in cluster.run_etcdctl("put", "/service/orders/leader", "own", user="admin")
+        assert encode("own") in watch.readline().decode()
 
 
 @pytest.mark.long
