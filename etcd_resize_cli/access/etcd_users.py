@@ -10,11 +10,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from etcd_resize.model.certificates.client_registry import SHARED_CLIENT_NAME
 from etcd_resize.model.formats.text import escape_text, format_command, format_name
 from etcd_resize.model.maintenance import maintenance_operations as operations
 from etcd_resize.planning.access.users import ROOT_ACCESS, get_reserved_user_names
 from etcd_resize_cli.access import bundles
-from etcd_resize_cli.access.client_certificates import Application
+from etcd_resize_cli.access.client_certificates import Application, format_disconnect_command
 from etcd_resize_cli.access.secrets_manager import Secret
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
@@ -30,13 +31,14 @@ from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
 AUTH_DISABLED_NOTICE = (
     "Authentication is not enabled yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
-    " clients can also connect without one."
+    " each client can read and write all keys, also without a user."
 )
 NO_ADMINISTRATOR_WARNING = (
     "Warning: etcd has no administrator besides the users that the stack manages. If the stack's functions are deleted"
     " or locked out, you need one to save a snapshot or to repair their login, and can no longer add it. Add one now,"
     " and keep its password:\n  etcd-resize user add NAME --root"
 )
+RESTART_NOTICE = "This command restarts one member at a time, which interrupts a cluster of one or two:"
 OLD_PATRONI_WARNING = (
     "If Patroni uses this cluster, first upgrade it to 3.3.9, 4.0.8, 4.1.1 or a later release of its series. Older"
     " releases demote their primaries when authentication is enabled"
@@ -170,13 +172,74 @@ def _create_etcd_user(account: Account, stack: Stack, user: NewUser, password: s
 
 
 def remove_user(account: Account, stack: Stack, name: str) -> None:
-    """Remove a user from etcd. Its keys stay."""
+    """Remove a user from etcd, and print the commands that lock its application out. Its keys stay."""
     send_request(account, stack, operations.RemoveUser(name))
-    print_text(f"The user {name} is removed, and can no longer read or write.")
-    with denials.skip_on_error("check that an administrator remains", CommandError):
-        response = send_request(account, stack, operations.ListUsers())
-        if response["Authentication"] == "enabled":
-            _warn_if_no_administrator(account, stack, response)
+    print_text(f"The user {name} is removed.")
+
+    listing = None
+    with denials.skip_on_error("check whether authentication is enabled", CommandError):
+        listing = send_request(account, stack, operations.ListUsers())
+
+    authentication = listing["Authentication"] if listing else "unknown"
+    print_text(_describe_remaining_access(authentication))
+    print_text(*_build_lockout_advice(account, stack, name, authentication), sep="\n")
+
+    if listing and authentication == "enabled":
+        _warn_if_no_administrator(account, stack, listing)
+
+
+def _describe_remaining_access(authentication: str) -> str:
+    """Say what the application of a removed user can still do."""
+    if authentication == "enabled":
+        return "etcd refuses its new requests, but its open watches still receive changes."
+
+    condition = (
+        "Authentication is disabled, so" if authentication == "disabled" else "If authentication is disabled,"
+    )
+    return f"{condition} its application can still read and write all keys."
+
+
+def _build_lockout_advice(account: Account, stack: Stack, name: str, authentication: str) -> list[str]:
+    """Return the lines that tell how to lock out the application of a removed user, with the commands in order."""
+    if _has_unrevoked_certificate(account, stack, name):
+        return [
+            f"To lock it out, revoke its certificate. {RESTART_NOTICE}",
+            f"  {format_disconnect_command(name)}",
+        ]
+
+    restart_advice = _build_restart_advice(stack)
+    if authentication == "enabled":
+        return restart_advice
+
+    return [
+        "To lock it out, give each other client a user (see etcd-resize help etcd-auth), and run:",
+        "  etcd-resize user enable-auth",
+        *restart_advice,
+    ]
+
+
+def _has_unrevoked_certificate(account: Account, stack: Stack, name: str) -> bool:
+    """Return whether the application is known to have a certificate of its own that can be revoked."""
+    if not stack.parameters.has_tls or name == SHARED_CLIENT_NAME:
+        return False
+
+    with denials.skip_on_error(f"look for a certificate of {name}", CommandError):
+        certificates = Application(account, stack, name).list_certificates()
+        return any(certificate.name == name and not certificate.revoked for certificate in certificates)
+    return False
+
+
+def _build_restart_advice(stack: Stack) -> list[str]:
+    """Return the lines that tell how to end the open watches, whose permissions etcd checks only when they begin."""
+    members = stack.parameters.member_names or ["MEMBER"]
+    lines = [
+        f"To end the open watches, restart the members. {RESTART_NOTICE}",
+        f"  {format_command('etcd-resize', 'restart', *members)}",
+    ]
+
+    if stack.parameters.existing_endpoints:
+        lines.append("Also restart the members that this stack has not launched.")
+    return lines
 
 
 def print_users(account: Account, stack: Stack) -> None:
@@ -229,7 +292,7 @@ def confirm_and_enable_or_disable_auth(
             *filter(None, [_format_unreadable_prefixes_warning(response)]),
             OLD_PATRONI_WARNING,
         ]
-        print_text(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
+        print_text(*warnings, "After this, etcd refuses new requests of clients without a user.", sep="\n")
         _warn_if_no_administrator(account, stack, response)
         prompt.confirm(
             response, lambda: send_request(account, stack, operations.ListUsers()), _get_lockout_terms
@@ -241,7 +304,15 @@ def confirm_and_enable_or_disable_auth(
     request = (
         operations.EnableAuthentication() if action == "enable-auth" else operations.DisableAuthentication()
     )
-    print_text(f"Authentication is {send_request(account, stack, request)['Authentication']}.")
+    authentication = send_request(account, stack, request)["Authentication"]
+    print_text(f"Authentication is {authentication}.")
+
+    if authentication == "enabled":
+        print_to_stderr(
+            "Open watches still receive changes, also those of clients without a user.",
+            *_build_restart_advice(stack),
+            sep="\n",
+        )
 
 
 def _get_lockout_terms(listing: operations.UserListing) -> Terms:

@@ -26,12 +26,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     renew = action("renew", "issue another certificate; the old one works until it is revoked or expires")
 
-    revoke = action(
-        "revoke", "revoke a client's certificates, so that the members refuse its new connections"
-    )
-    revoke.add_argument("--old", action="store_true", help="keep the newest certificate")
+    revoke = action("revoke", "revoke a client's certificates, and close its open connections")
     revoke.add_argument(
-        "--disconnect", action="store_true", help="also close open connections: restart one member at a time"
+        "--old", action="store_true", help="keep the newest certificate, and by default the open connections"
+    )
+    connections = revoke.add_mutually_exclusive_group()
+    connections.add_argument(
+        "--disconnect",
+        action="store_true",
+        default=None,
+        help="close open connections by restarting one member at a time; the default with three members or more",
+    )
+    connections.add_argument(
+        "--no-disconnect",
+        action="store_false",
+        dest="disconnect",
+        default=None,
+        help="restart no member, so that open connections stay",
     )
 
     for named_parser in (add, renew, revoke):

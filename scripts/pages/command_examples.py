@@ -44,7 +44,7 @@ EXAMPLES = {
     },
     "client revoke": {
         "After a renewal, revoke all but the newest certificate": "etcd-resize client revoke orders --old",
-        "Lock the application out": "etcd-resize client revoke orders --disconnect",
+        "Revoke all certificates of a retired application": "etcd-resize client revoke orders",
     },
     "user add": {
         "": "etcd-resize user add orders --prefix /service/orders/",

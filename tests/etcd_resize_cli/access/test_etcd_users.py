@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -15,7 +17,10 @@ from tests.support.account.clusters import add_maintenance_function
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.late_answers import confirm_late, read_late_refusal
 from tests.support.account.services.secrets_manager import SecretsManagerService
+from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.fakes.builders.described_stack import STACK
+from tests.support.fakes.recovery.recovery_steps import create_stack
+from tests.support.fakes.stacks.certificates import invoke_action
 
 
 @pytest.fixture
@@ -55,6 +60,7 @@ def test_user_add_prints_patroni_configuration(
         "key": "/etc/etcd-client/client-key.pem",
     }
     assert "run etcd-resize user enable-auth" in printed.err
+    assert "each client can read and write all keys" in printed.err
     assert manager.secrets == {}
 
 
@@ -178,3 +184,61 @@ def test_authentication_of_another_stack_of_the_same_name_is_not_disabled(accoun
 
     assert "another stack has its name" in refusal
     assert not requests
+
+
+# Test what ``etcd-resize user remove`` says about the access that remains.
+
+DISCONNECT = "etcd-resize client revoke orders --disconnect"
+ENABLE_AUTH = "etcd-resize user enable-auth"
+RESTART = "etcd-resize restart etcd-1 etcd-2 etcd-3"
+
+
+def find_advised_commands(output: str) -> list[str]:
+    return re.findall(r"^  (etcd-resize .*)", output, re.MULTILINE)
+
+
+@pytest.mark.parametrize(
+    ("authentication", "access"),
+    [
+        ("enabled", "its open watches still receive changes"),
+        ("disabled", "Authentication is disabled, so its application can still read and write all keys"),
+        ("unknown", "If authentication is disabled, its application can still read and write all keys"),
+    ],
+)
+@pytest.mark.parametrize("certificate", ["own", "revoked", "shared", "no TLS"])
+def test_removal_prints_the_commands_that_lock_the_application_out(
+    authentication: str, access: str, certificate: str
+) -> None:
+    world = create_stack(3, Tls="off" if certificate == "no TLS" else "on")
+    for action in {"own": ["add"], "revoked": ["add", "revoke"]}.get(certificate, []):
+        invoke_action(world, action, "orders")
+
+    account = SimulatedCluster(world).account
+    listing = LISTING | {"Authentication": authentication}
+    second_response = Refused("no quorum", remedy="") if authentication == "unknown" else listing
+    responses = [{"Removed": "orders"}, second_response]
+    account.lambda_.functions["etcd-etcd-upkeep"] = Mock(side_effect=responses)
+
+    terminal = account.run("etcd-resize user remove orders")
+    assert (terminal.exit_status, access in terminal.stdout) == (0, True), terminal.output
+
+    commands = find_advised_commands(terminal.stdout)
+    if certificate == "own":
+        assert commands == [DISCONNECT]
+    else:
+        assert commands == ([RESTART] if authentication == "enabled" else [ENABLE_AUTH, RESTART])
+
+    add_maintenance_function(account, LISTING | {"Authentication": "enabled"})
+    for command in commands:
+        account.run(command).check_exit_status()
+
+
+def test_enabling_authentication_says_that_open_watches_continue(account: FakeAccount) -> None:
+    parameters = {"ClusterSize": "3", "Tls": "off", "ExistingEndpoints": "http://10.9.0.1:2379"}
+    account.cloudformation.add_stack(parameters=parameters, outputs={**STACK.outputs})
+    add_maintenance_function(account, LISTING | {"Authentication": "enabled"})
+
+    terminal = account.run("etcd-resize user enable-auth --yes")
+
+    assert find_advised_commands(terminal.stderr) == [RESTART]
+    assert "the members that this stack has not launched" in terminal.stderr

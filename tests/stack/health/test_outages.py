@@ -293,7 +293,7 @@ def test_restart_and_disconnect_restart_working_members_without_a_failed_write(n
     night.desk.run_commands(["etcd-resize client add orders"])
     with night.world.write_in_background_and_verify():
         assert run_and_list_restarted_members("etcd-resize restart night-1") == ["night-1"]
-        restarted = run_and_list_restarted_members("etcd-resize client revoke orders --disconnect")
+        restarted = run_and_list_restarted_members("etcd-resize client revoke orders")
         assert restarted == ["night-1", "night-2", "night-3"]
 
 

@@ -65,7 +65,7 @@ def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
     ((add_command, _, renew_command, revoke_old_command),) = read_command_blocks("docs/guides/tls.md")[
         "Application certificates"
     ]
-    ((revoke_command, disconnect_command),) = read_command_blocks("docs/guides/tls.md")["Revocation"]
+    (revoke_command,), _ = read_command_blocks("docs/guides/tls.md")["Revocation"]
     (renew_shared_command,) = read_commands_inline("docs/guides/tls.md", "etcd-resize client")
     world, begin = new_world(playground, "apps"), time.time()
     world.resize(3)
@@ -94,14 +94,14 @@ def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
 
         connected = cleanup.enter_context(closing(Connections(lambda: new)))
         assert try_write_to_each_member(connected, world) == everywhere
-        assert "Open connections stay" in desk.run_commands([revoke_command])
+        assert "Open connections stay" in desk.run_commands([f"{revoke_command} --no-disconnect"])
         assert (try_credentials_on_each_member(new, world), try_write_to_each_member(connected, world)) == (
             nowhere,
             everywhere,
         )
         assert world.fingerprint_machines() == machines_before, "an etcd has restarted"
         with world.write_in_background_and_verify():  # This writer uses the shared bundle.
-            desk.run_commands([disconnect_command])
+            desk.run_commands([revoke_command])
         assert try_write_to_each_member(connected, world) == nowhere
         bystander.assert_still_writing()
 
@@ -122,7 +122,7 @@ def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
 
 def assert_missed_crl_is_reported_and_repaired(world: World, desk: DocShell) -> None:
     ((add_command, _, _, _),) = read_command_blocks("docs/guides/tls.md")["Application certificates"]
-    ((revoke_command, _),) = read_command_blocks("docs/guides/tls.md")["Revocation"]
+    (revoke_command,), _ = read_command_blocks("docs/guides/tls.md")["Revocation"]
     desk.run_commands([add_command])
     credentials, warning = (
         read_issued_credentials(desk, "orders"),
@@ -187,11 +187,16 @@ def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientPr
     )
     prompt = desk.run_commands([f"! {enable_auth_command}"], answers="no\n")
     assert re.findall(r"^(\w+) would be locked out", prompt, re.MULTILINE) == ["billing", "Kubernetes"]
-    desk.run_commands([f"{add_kubernetes_command} --folder k8s", "etcd-resize client revoke billing"])
+    desk.run_commands(
+        [f"{add_kubernetes_command} --folder k8s", "etcd-resize client revoke billing --no-disconnect"]
+    )
     prompt = desk.run_commands([enable_auth_command], answers="apps\n")
     assert ("would be locked out" in prompt, "/registry/" in prompt) == (False, False)
     desk.run_commands(
-        ["etcd-resize client add later --kubernetes --folder later", "etcd-resize client revoke later"]
+        [
+            "etcd-resize client add later --kubernetes --folder later",
+            "etcd-resize client revoke later --no-disconnect",
+        ]
     )
     (advised,) = re.findall(
         r"run (etcd-resize --stack \S+ client add .*)",
@@ -278,7 +283,7 @@ def test_bad_input_changes_nothing_and_a_new_stack_accepts_no_revoked_certificat
     ((add_command, list_command, _, _),) = read_command_blocks("docs/guides/tls.md")[
         "Application certificates"
     ]
-    ((revoke_command, _),) = read_command_blocks("docs/guides/tls.md")["Revocation"]
+    _, (revoke_command,) = read_command_blocks("docs/guides/tls.md")["Revocation"]
     world = new_world(playground, "typos")
     world.resize(1)
     desk = DocShell(world, tmp_path / "desk")
