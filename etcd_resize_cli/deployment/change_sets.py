@@ -166,6 +166,7 @@ class StackChanger:
             f" and the region {self.account.region}."
         )
 
+        named = StackParameters(requested)
         if failed := stack or find_deleted_failed_stack(self.account, self.name):
             requested = self._merge_failed_stack_parameters(failed, requested, declared)
         elif "VpcId" not in requested:
@@ -186,6 +187,7 @@ class StackChanger:
 
         self._run_preflight(requested, StackParameters())
         release_template.check_new_stack_settings(self.name, requested)
+        existing_cluster.require_chosen_retention(requested, named)
         self._print_join_warnings(requested)
         for line in describe_unrestored_data(self.account, self.name, requested):
             self.echo(line)

@@ -93,6 +93,7 @@ def join_old_members(playground: Playground, authority: pki.CaKeyPair, endpoints
     s3.put_object(Bucket=CA_BUCKET, Key=CA_OBJECT, Body=json.dumps(document))
     parameters = {
         "ClusterSize": str(CLUSTER_SIZE),
+        "AutoCompactionRetention": "0",  # The old members keep their whole history.
         "ExistingEndpoints": ",".join(endpoints),
         "ExistingTlsBucketKey": f"{CA_BUCKET}/{CA_OBJECT}",
     }

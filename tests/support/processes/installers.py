@@ -60,7 +60,11 @@ AUTOBASE = Layout(
         "initial-election-tick-advance": "false",
         "auto-compaction-retention": "1",
     },
-    parameters={"HeartbeatMilliseconds": "1000", "ElectionMilliseconds": "5000"},
+    parameters={
+        "HeartbeatMilliseconds": "1000",
+        "ElectionMilliseconds": "5000",
+        "AutoCompactionRetention": "1h",
+    },
     ca_extensions=(IS_CA, "keyUsage=critical,keyCertSign"),
 )
 PIGSTY = Layout(
@@ -82,7 +86,7 @@ PERCONA = Layout(
     "Percona",
     SUPPORTED_ETCD_VERSIONS[0],
     options={"initial-cluster-token": "PostgreSQL_HA_Cluster_1"},
-    parameters={"Tls": "off"},
+    parameters={"Tls": "off", "AutoCompactionRetention": "0"},
 )
 KUBEADM = Layout(
     "kubeadm",
@@ -92,6 +96,7 @@ KUBEADM = Layout(
         "feature-gates": "InitialCorruptCheck=true",
         "watch-progress-notify-interval": "5s",
     },
+    parameters={"AutoCompactionRetention": "0"},
     ca_extensions=(IS_CA, "keyUsage=critical,digitalSignature,keyEncipherment,keyCertSign"),
     ca_serial=0,
     client_name="kube-apiserver-etcd-client",

@@ -362,7 +362,7 @@ def test_wrong_settings_of_a_new_stack_are_refused_before_the_upload(
         "HeartbeatMilliseconds=500 ElectionMilliseconds=5000",
         "BaseUserData=s3://bucket/user-data.yaml",
         "ImageId=ami-of-the-week",
-        "ExistingEndpoints=http://10.0.0.1:2379 Tls=off",
+        "ExistingEndpoints=http://10.0.0.1:2379 Tls=off AutoCompactionRetention=0",
     ],
 )
 def test_settings_that_the_stack_accepts_are_not_refused(words: str) -> None:
