@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
-from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.text import describe_refused_character
+from etcd_resize_cli.cloud.iam.bucket_grants import get_folder_entry
 from etcd_resize_cli.stack_parameters import StackParameters
 
 MAX_PREFIX_LENGTH = 20
@@ -30,6 +30,8 @@ ROLE_STACK_NAME = "etcd-resize-role"
 """The name of the whole-account role's stack, with which the names of the other roles' stacks begin."""
 LIST_PARAMETERS = ("Buckets", "CopyBuckets", "Secrets", "Domains")
 """The parameters of prefix-role.yaml that name resources outside the prefix. The role has a tag for each."""
+MAX_LIST_LENGTH = 256
+"""The length of each of those lists is limited to that of a tag's value."""
 SECRET_ARN_PATTERN = re.compile(r"arn:(?:[^:]*:){4}secret:(?P<name>.+?)(?:-\w{6})?")
 
 
@@ -111,7 +113,7 @@ class RoleReach:
         ):
             location = value.removeprefix(scheme)
             if location and value.startswith(scheme) and not _matches_any(location, objects):
-                yield name, "Buckets", parse_s3_uri(location).bucket
+                yield name, "Buckets", get_folder_entry(location)
 
         if (bucket := parameters.snapshot_copy_bucket) and bucket not in self.named.get("CopyBuckets", ()):
             yield "SnapshotCopyBucket", "CopyBuckets", bucket

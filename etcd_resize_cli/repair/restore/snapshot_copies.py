@@ -10,7 +10,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import format_aws_error, paginate
+from etcd_resize.aws import ACCESS_DENIED_CODES, format_aws_error, get_error_code, paginate
 from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.text import format_command
@@ -18,6 +18,7 @@ from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.snapshots import AUTHORITY_EXPORT_FILE, PARAMETERS_FILE, SNAPSHOTS_PREFIX
 from etcd_resize.model.replacement import REPLACEMENT_MARKER_PARAMETERS
 from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.deployment.hcl import MANAGED_BY_PARAMETER
@@ -53,6 +54,7 @@ def find_snapshot_and_build_new_stack_parameters(
     if key and not key.endswith("/") and not COPY_KEY_PATTERN.fullmatch(key):
         return [f"RestoreFrom={address}", *assignments]
 
+    requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
     s3 = account.client("s3")
     try:
         if (region := get_bucket_region(s3, bucket)) not in {"", account.region}:
@@ -69,15 +71,20 @@ def find_snapshot_and_build_new_stack_parameters(
 
         folder = snapshot.rpartition(SNAPSHOTS_PREFIX)[0]
         parameters_key = f"{folder}{PARAMETERS_FILE}"
-        lost_parameters = (
-            json.loads(s3.get_object(Bucket=bucket, Key=parameters_key)["Body"].read())
-            if parameters_key in keys
-            else {}
-        )
+        lost_parameters = _read_lost_parameters(s3, bucket, parameters_key) if parameters_key in keys else {}
     except ClientError as error:
         raise CommandError(f"cannot read the bucket {bucket}: {format_aws_error(error)}") from error
 
-    requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
+    if lost_parameters is None:
+        denial = f"you may not read the parameters of the stack that made the copy, in s3://{bucket}/{parameters_key}"
+        if requested.get("ExistingTlsBucketKey") != "":
+            raise CommandError(
+                f"{denial}. To restore only the data, without those parameters and without that stack's CA, add"
+                " ExistingTlsBucketKey= and the parameters that the new stack needs"
+            )
+        echo(f"Warning: {denial}, so the new stack does not inherit them.")
+        lost_parameters = {}
+
     cluster = lost_parameters.get("ClusterName", "")
     if cluster and requested.get("ClusterName", cluster) != cluster:
         raise CommandError(
@@ -107,6 +114,20 @@ def find_snapshot_and_build_new_stack_parameters(
     ]
 
 
+def _read_lost_parameters(s3: Any, bucket: str, key: str) -> dict[str, Any] | None:
+    """Return the parameters that a stack has stored beside its copies, or None if the user may not read them.
+
+    A grant for the folder of the snapshots does not reach them, because they are in the same folder as the CA.
+    """
+    try:
+        return dict(json.loads(s3.get_object(Bucket=bucket, Key=key)["Body"].read()))
+    except ClientError as error:
+        if get_error_code(error) not in ACCESS_DENIED_CODES:
+            raise
+        denials.dismiss(error)
+        return None
+
+
 def validate_snapshot_location(location: str) -> None:
     """Raise CommandError unless ``location`` names a bucket, a folder or an object in S3.
 
@@ -118,7 +139,8 @@ def validate_snapshot_location(location: str) -> None:
         raise CommandError(
             f"{location} is a local file, but the snapshot must be in S3. Upload it to one of your buckets in the"
             " stack's region, with one of your KMS keys, and restore it from there:\n"
-            f"  aws s3 cp {format_command(path)} s3://YOUR_BUCKET/snapshot.db --sse aws:kms --sse-kms-key-id YOUR_KEY"
+            f"  aws s3 cp {format_command(path)} s3://YOUR_BUCKET/snapshots/snapshot.db --sse aws:kms"
+            " --sse-kms-key-id YOUR_KEY"
         )
     if "/" not in location and snapshot_names.extract_timestamp(location):
         raise CommandError(

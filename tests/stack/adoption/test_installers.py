@@ -93,7 +93,7 @@ def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_c
         write_revocation_list(desk.folder, "client")
         desk.run_commands(
             [f"key={create_key(playground)}", *import_crl_commands],
-            {"my-bucket/authority.json": parameters["ExistingTlsBucketKey"]},
+            {"my-bucket/ca/authority.json": parameters["ExistingTlsBucketKey"]},
         )
         deploy = f"etcd-resize deploy {format_parameters(world, **parameters)}"
         assert "HeartbeatMilliseconds=250" in desk.run_commands([f"{deploy} --dry-run"])

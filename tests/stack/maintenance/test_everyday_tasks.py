@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from botocore.exceptions import ClientError
 
 from playground.client.local import Playground
 from playground.host.tools import ROOT
@@ -19,6 +20,7 @@ from tests.support.checkout.doc_pages import read_code_samples, read_command_blo
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.git_origin import OriginRepository
 from tests.support.fakes.stacks.same_name_stack import SameNameWorld
+from tests.support.stacks.permissions import create_client, create_role
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
@@ -109,7 +111,7 @@ def test_data_of_production_is_copied_into_staging(
     assert production.fingerprint_machines() == machines_before
 
 
-def test_staging_with_its_own_role_reads_the_snapshot_after_the_bucket_is_named(
+def test_staging_with_its_own_role_reads_the_snapshot_but_no_private_key(
     production: World, desk: DocShell, request: pytest.FixtureRequest
 ) -> None:
     playground = production.playground
@@ -124,12 +126,20 @@ def test_staging_with_its_own_role_reads_the_snapshot_after_the_bucket_is_named(
     restore_command = f"etcd-resize restore {snapshot} --stack {staging.stack} ClusterSize=1 …"
 
     desk.run_verbatim(["etcd-resize role --prefix staging"])
-    assert "Buckets=" in desk.run_commands([f"! {restore_command}"])
-
+    refusal = desk.run_commands([f"! {restore_command}"])
+    (advice,) = re.findall(r"^  (etcd-resize .*role .*)", refusal, re.MULTILINE)
     bucket = playground.get_outputs(production.stack)["SnapshotsBucket"]
-    desk.run_verbatim([line.replace("<bucket>", bucket) for line in allow_step])
-    desk.run_commands([restore_command])
+    assert [line.replace("<bucket>", bucket).split()[-1] for line in allow_step] == [advice.split()[-1]]
+
+    desk.run_verbatim([advice, "etcd-resize role --prefix staging --policy deploy > staging.json"])
+    create_role(playground, "staging-pipeline", json.loads((desk.folder / "staging.json").read_bytes()))
+    desk.run_commands([f"AWS_SESSION_TOKEN=role/staging-pipeline {restore_command}"])
     assert "/copied" in run_etcdctl(desk, staging.stack, "get /copied")
+
+    s3 = create_client(playground, "s3", "staging-pipeline")
+    for key in ("client/client-key.pem", "pki/function", "pki/authority"):
+        with pytest.raises(ClientError, match="AccessDenied"):
+            s3.get_object(Bucket=bucket, Key=f"etcd/{key}")
 
 
 def test_example_adds_a_member_to_the_cluster_of_the_confined_role(

@@ -166,8 +166,8 @@ def test_stack_of_sam_is_copied_and_recovered_in_another_region(
     lost.delete()
 
     restored = new_world(playground.with_region("eu-west-1"), lost.stack)
-    refusal = operator.run_commands(["! etcd-resize restore s3://elsewhere/monday.db --region eu-west-1"])
-    assert f"role --prefix {PREFIX} Buckets=elsewhere" in refusal
+    refusal = operator.run_commands(["! etcd-resize restore s3://elsewhere/old/monday.db --region eu-west-1"])
+    assert f"role --prefix {PREFIX} Buckets=elsewhere/old" in refusal
     operator.run_commands(["etcd-resize restore s3://kept-copies/ --region eu-west-1"])
     assert_stack_has_its_own_role_and_uploads(restored)
     read = ['eval "$(etcd-resize connect --region eu-west-1)"', "etcdctl get k --print-value-only"]

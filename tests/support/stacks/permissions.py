@@ -159,7 +159,8 @@ def read_operator_policy(name: str, stack_prefix: str, bucket: str) -> dict[str,
     """Return a policy that ``etcd-resize role --policy`` prints, with the manual's statement for a user's bucket."""
     (bucket_statement,) = read_code_samples("docs/reference/permissions.md", "json")
     policy = build_shared_role_policy(name, stack_prefix)
-    policy["Statement"].append(json.loads(bucket_statement.replace("my-bucket", bucket)))
+    bucket_statement = bucket_statement.replace("/my-folder", "").replace("my-bucket", bucket)
+    policy["Statement"].append(json.loads(bucket_statement))
     return policy
 
 

@@ -157,11 +157,12 @@ def test_new_stack_does_not_inherit_the_boundary_of_another_role() -> None:
 
 
 def test_refusal_names_the_command_that_extends_the_role() -> None:
-    requested: dict[str, Any] = {"BaseUserData": "s3://config/base.yaml", "SnapshotCopyBucket": "copies"}
+    requested: dict[str, Any] = {"BaseUserData": "s3://config/etcd/base.yaml", "SnapshotCopyBucket": "copies"}
     with pytest.raises(CommandError) as refusal:
         prepare_deploy("orders", account=make_account(Buckets="one two"), **requested)
     assert (
-        refusal.value.command == "etcd-resize role --prefix orders Buckets=one,two,config CopyBuckets=copies"
+        refusal.value.command
+        == "etcd-resize role --prefix orders Buckets=one,two,config/etcd CopyBuckets=copies"
     )
     extended = make_account(Buckets="one two config", CopyBuckets="copies")
     assert prepare_deploy("orders", account=extended, **requested)[0] == ORDERS_ROLE
