@@ -41,7 +41,7 @@ Parameters:
   ClientCidr:
     Type: String
     Default: ''
-    Description: The addresses from which clients can reach the members at port 2379.
+    Description: The addresses from which clients can reach the members at port 2379. They need no certificate.
   PermissionsBoundary:
     Type: String
     Default: ''

@@ -37,7 +37,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
 )
 from etcd_resize_cli.cloud.ec2 import image_parameter
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, fetch_report_or_empty
-from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.network import client_access, networks
 from etcd_resize_cli.cloud.session import denials, outages
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.background import start_read
@@ -171,7 +171,7 @@ class StackChanger:
             requested = self._merge_failed_stack_parameters(failed, requested, declared)
         elif "VpcId" not in requested:
             defaults, notes = networks.choose_network_parameters(
-                self.account, instance_type=StackParameters(requested).instance_type
+                self.account, requested, instance_type=StackParameters(requested).instance_type
             )
             for note in notes:
                 self.echo(note)
@@ -338,6 +338,7 @@ class StackChanger:
                 if name not in networks.VPC_SPECIFIC_PARAMETERS
             }
         previous = {name: value for name, value in previous.items() if name not in requested}
+        previous = self._drop_default_client_range(failed, previous, requested)
 
         default_values = release_template.get_parameter_defaults()
         self.echo(
@@ -353,6 +354,29 @@ class StackChanger:
         )
 
         return {**previous, **requested}
+
+    def _drop_default_client_range(
+        self, failed: Stack, previous: dict[str, str], requested: Mapping[str, str]
+    ) -> dict[str, str]:
+        """Return a failed stack's ``previous`` parameters, without the VPC's range if it is no longer the default.
+
+        A first deployment often fails with the advice to set ``Tls=off``, which must not open the data to the VPC.
+        """
+        client_cidr = previous.get("ClientCidr")
+        others = {name: value for name, value in failed.parameters.items() if name != "ClientCidr"}
+        chosen = {**others, **requested}
+        was_default = client_access.may_admit_whole_vpc(others)
+        if not (client_cidr and was_default) or client_access.may_admit_whole_vpc(chosen):
+            return previous
+
+        vpc_range = networks.fetch_vpc_range(self.account, failed.parameters.vpc_id)
+        if client_cidr != vpc_range:
+            return previous
+
+        _, notes = client_access.choose_client_parameters(chosen, vpc_range)
+        for note in notes:
+            self.echo(note)
+        return {name: value for name, value in previous.items() if name != "ClientCidr"}
 
     def _apply_change_set(
         self,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
 from etcd_resize.aws import parse_tags
@@ -19,6 +20,7 @@ from etcd_resize_cli.cloud.iam.role_prefixes import DEFAULT_PREFIX
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
 from etcd_resize_cli.deployment.checks import preflight
@@ -27,13 +29,15 @@ from etcd_resize_cli.deployment.drift import describe_template_of_parent
 from etcd_resize_cli.deployment.parameters import check_allowed_values
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.samconfig import values, writer
+from etcd_resize_cli.samconfig import selection, values, writer
 from etcd_resize_cli.samconfig.files import BUCKET_KEY, OVERRIDES_KEY, Environment
 
 STACK_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,51}")
 """The names of new stacks. Lambda allows 64 characters for a function's name, which is the stack's with a suffix."""
 RECOMMENDED_PARAMETERS = {"RestartMembers": "on"}
 """The values for new stacks that cannot be the template's defaults, because those also apply to existing stacks."""
+CLIENT_SETTINGS = ("Tls", "VpcId", "ClientCidr", "ClientSecurityGroupId")
+"""The parameters that decide which clients a new stack admits."""
 DEFAULT_ROLE_BUCKET_PATTERN = re.compile(uploads.format_upload_bucket_name(r"\d{12}", ".+", DEFAULT_PREFIX))
 """The upload buckets of the default role, which release 0.20 has saved as ``s3_bucket``."""
 DEFAULT_ROLE_FOLDER_PATTERN = re.compile(rf"{DEFAULT_PREFIX}(?!.*/{DEFAULT_PREFIX}).*")
@@ -70,11 +74,13 @@ def choose_settings(
     echo: Callable[[str], None],
     *,
     has_list: bool,
+    client_settings: Mapping[str, str],
 ) -> ChosenSettings:
     """Return the settings of a stack's environment. Create the upload bucket of a custom prefix if it is missing.
 
     ``chosen`` holds the parameters that the user has set already. Their size and network replace the defaults.
     ``has_list`` says whether the environment has ``parameter_overrides``, which then need no recommended value.
+    ``client_settings`` is the result of ``read_client_settings``.
 
     An existing stack gets only ``ClusterSize``. sam keeps the values of the other parameters, whereas a stale value in
     the file could replace members. Raise CommandError if the service role is missing or outdated.
@@ -107,8 +113,9 @@ def choose_settings(
         if parameters["ClusterSize"] != size and not problem:
             echo(f"The next sam deploy changes ClusterSize from {size} to {parameters['ClusterSize']}.")
     else:
-        network, notes = networks.choose_network_parameters(account, vpc)
-        for note in (*notes, *preflight.collect_preflight_warnings(account, name, {**network, **chosen})):
+        network, notes = networks.choose_network_parameters(account, {**client_settings, **chosen}, vpc)
+        planned = {**client_settings, **network, **chosen}
+        for note in (*notes, *preflight.collect_preflight_warnings(account, name, planned)):
             echo(note)
         if chosen.get("SubnetIds", network.get("SubnetIds")) != network.get("SubnetIds"):
             network.pop("RouteTableIds", None)  # These are the route tables of other subnets.
@@ -139,6 +146,16 @@ def choose_settings(
     }
     present = {key: value for key, value in settings.items() if value not in ("", [])}
     return ChosenSettings(present, stack, has_failed_creation, has_default_role)
+
+
+def read_client_settings(options: GlobalOptions, name: str, region: str) -> dict[str, str]:
+    """Return the parameters that decide which clients are admitted, if the stack has exactly one environment."""
+    with suppress(CommandError):  # A broken file is reported elsewhere, and must not prevent printing.
+        environments = selection.find_environments_of_stack(options, name, region)
+        if len(environments) == 1:
+            overrides = environments[0].parse_overrides()
+            return {key: overrides[key] for key in CLIENT_SETTINGS if key in overrides}
+    return {}
 
 
 def select_changes(environment: Environment | None, choice: ChosenSettings) -> writer.Settings:

@@ -57,9 +57,18 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
 
     chosen = _read_chosen_parameters(environment, arguments.vpc)
     has_list = writer.has_setting(environment, OVERRIDES_KEY)
+    client_settings = (
+        {} if arguments.save else sam_environment.read_client_settings(options, name, account.region)
+    )
     try:
         choice = sam_environment.choose_settings(
-            account, name, chosen, dict(arguments.tag), print_to_stderr, has_list=has_list
+            account,
+            name,
+            chosen,
+            dict(arguments.tag),
+            print_to_stderr,
+            has_list=has_list,
+            client_settings=client_settings,
         )
     except sam_environment.PrefixRequired as error:
         commands = (_format_command_for_stack(arguments, stack) for stack in error.stack_names)
@@ -100,8 +109,8 @@ def _describe_network(account: Account, parameters: StackParameters) -> str:
         with denials.skip_on_error("name the subnets' zones"):
             zones = ", ".join(networks.list_zones_of_subnets(account, parameters.subnets))
         lines.append(f"  zones    {zones}")
-    if cidr := parameters.get("ClientCidr"):
-        lines.append(f"  clients  {cidr}, the VPC's addresses (ClientCidr)")
+    if cidr := parameters.client_cidr:
+        lines.append(f"  clients  {cidr}, the VPC's addresses (ClientCidr). Narrow it if you add Tls=off.")
     return "\n".join(lines)
 
 

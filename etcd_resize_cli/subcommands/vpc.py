@@ -8,8 +8,10 @@ from etcd_resize_cli.cloud.cloudformation.stacks import find_created_stack
 from etcd_resize_cli.cloud.iam.roles import BOUNDARY_PARAMETER
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.deployment import sam_environment
 from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.deployment.roles import service_roles
+from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.subcommands.options import add_vpc_argument
 from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
@@ -32,10 +34,12 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     if arguments.zones:
         print_text(networks.choose_zones_for_new_vpc(account, name, arguments.instance_type))
         return 0
+
+    chosen = sam_environment.read_client_settings(read_global_options(arguments), name, account.region)
     defaults, notes = networks.get_or_choose_network_parameters(
-        account, name, arguments.vpc, arguments.instance_type
+        account, name, chosen, arguments.vpc, arguments.instance_type
     )
-    notes += preflight.collect_preflight_warnings(account, name, defaults)
+    notes += preflight.collect_preflight_warnings(account, name, chosen | defaults)
     defaults |= service_roles.get_missing_role_parameters(account, name)
     if BOUNDARY_PARAMETER not in defaults:
         notes.append(_explain_omitted_boundary(account, name))

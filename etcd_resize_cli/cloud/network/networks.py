@@ -14,6 +14,7 @@ from etcd_resize.planning.network.vpc import (
     find_vpc_change_problem,
 )
 from etcd_resize_cli.cloud.cloudformation.stacks import find_created_stack
+from etcd_resize_cli.cloud.network import client_access
 from etcd_resize_cli.cloud.network.endpoints import CHANGING_ADDRESSES_WARNING
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
@@ -34,11 +35,12 @@ VPC_SPECIFIC_PARAMETERS = (
 
 
 def choose_network_parameters(
-    account: Account, vpc: str = "", instance_type: str = ""
+    account: Account, chosen: Mapping[str, str], vpc: str = "", instance_type: str = ""
 ) -> tuple[dict[str, str], list[str]]:
     """Return the network parameters for a new stack in ``vpc`` or the default VPC, and notes for the user.
 
-    Raise CommandError with a remedy if a cluster cannot run in that VPC.
+    ``chosen`` holds the parameters that the user has set, on which ``ClientCidr`` depends. Raise CommandError with a
+    remedy if a cluster cannot run in that VPC.
     """
     ec2 = account.client("ec2")
     notes = list[str]()
@@ -88,11 +90,15 @@ def choose_network_parameters(
         endpoints = ec2.describe_vpc_endpoints(Filters=vpc_filter)["VpcEndpoints"]
         if tables_without_endpoint := find_route_tables_needing_s3_endpoint(subnets, tables, endpoints):
             values["RouteTableIds"] = ",".join(tables_without_endpoint)
-    return {**values, "ClientCidr": network["CidrBlock"], **extra_parameters}, notes
+
+    if chosen.get("VpcId", network["VpcId"]) != network["VpcId"]:
+        chosen = {name: value for name, value in chosen.items() if name not in VPC_SPECIFIC_PARAMETERS}
+    clients, client_notes = client_access.choose_client_parameters(chosen, network["CidrBlock"])
+    return {**values, **clients, **extra_parameters}, [*notes, *client_notes]
 
 
 def get_or_choose_network_parameters(
-    account: Account, name: str, vpc: str, instance_type: str
+    account: Account, name: str, chosen: Mapping[str, str], vpc: str, instance_type: str
 ) -> tuple[dict[str, str], list[str]]:
     """Return the network parameters of an existing stack, or choose them for a new stack, with notes for the user.
 
@@ -100,7 +106,7 @@ def get_or_choose_network_parameters(
     """
     stack = find_created_stack(account, name)
     if not stack or not stack.parameters.has_vpc:
-        return choose_network_parameters(account, vpc, instance_type)
+        return choose_network_parameters(account, chosen, vpc, instance_type)
     if vpc not in {"", stack.parameters.vpc_id}:
         raise CommandError(
             f"the stack {name} cannot move to another VPC: leave out {vpc}, or name a new stack with --stack"
@@ -109,6 +115,12 @@ def get_or_choose_network_parameters(
         name: stack.parameters[name] for name in RETAINED_NETWORK_PARAMETERS if stack.parameters.get(name)
     }
     return previous | ({"InstanceType": instance_type} if instance_type else {}), []
+
+
+def fetch_vpc_range(account: Account, vpc: str) -> str:
+    """Return the primary address range of a VPC, or an empty string if EC2 does not report it."""
+    described = account.client("ec2").describe_vpcs(Filters=[{"Name": "vpc-id", "Values": [vpc]}])
+    return next((network.get("CidrBlock", "") for network in described.get("Vpcs", ())), "")
 
 
 def list_zones_of_subnets(account: Account, subnets: Sequence[str]) -> list[str]:

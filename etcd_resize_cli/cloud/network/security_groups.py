@@ -20,6 +20,7 @@ from etcd_resize_cli.cloud.network.security_rules import (
     Rule,
     RuleAudit,
     is_rule_missing,
+    list_client_ranges,
     list_required_rules,
     may_admit_clients,
     parse_permission,
@@ -71,7 +72,7 @@ def audit_rules(
     member_group = physical_ids.get(MEMBER_GROUP, "")
     inbound = actual.get((member_group, "ingress"))
     admits_no_client = inbound is not None and not may_admit_clients([*required, *inbound], groups)
-    return RuleAudit(missing, member_group if admits_no_client else "")
+    return RuleAudit(missing, member_group if admits_no_client else "", list_client_ranges(inbound or ()))
 
 
 def _fetch_rules(account: Account, groups: Collection[str]) -> dict[tuple[str, Direction], list[Rule]]:

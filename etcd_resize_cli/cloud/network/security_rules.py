@@ -51,6 +51,14 @@ class RuleAudit:
     """The required rules that the groups lack."""
     group_without_clients: str = ""
     """The ID of the members' group, if neither the template nor the user has given it a rule for clients."""
+    client_ranges: tuple[IPv4Network, ...] = ()
+    """The address ranges that the members' group is known to admit to etcd's client port."""
+
+
+def list_client_ranges(inbound: Iterable[Rule]) -> tuple[IPv4Network, ...]:
+    """Return the address ranges that these rules admit to etcd's client port. Adjacent ranges are merged."""
+    peers = (rule.peer for rule in inbound if CLIENT_PORT in rule.ports)
+    return tuple(collapse_addresses(peer for peer in peers if isinstance(peer, IPv4Network)))
 
 
 def may_admit_clients(rules: Iterable[Rule], own_groups: Collection[str]) -> bool:

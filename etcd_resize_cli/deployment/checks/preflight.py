@@ -24,7 +24,7 @@ from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize_cli.cloud.cloudformation.stacks import find_created_stack, find_stack, get_stack
 from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, fetch_report_or_empty
-from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.network import client_access, networks
 from etcd_resize_cli.cloud.s3 import snapshots
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
@@ -78,7 +78,7 @@ def run_preflight_checks(
     )
     get_shortages = _start_account_limit_checks(account, name, values, before, command_line)
     get_headroom_warnings = start_checks(partial(_check_vcpu_headroom, command_line=command_line))
-    get_zone_warnings = start_checks(_check_size_survives_zone_loss)
+    get_other_warnings = start_checks(_check_size_survives_zone_loss, _check_vpc_is_not_open)
     get_notes = start_checks(_check_image_fits_volume)
 
     obstacles = get_obstacles()
@@ -87,7 +87,7 @@ def run_preflight_checks(
         raise CommandError("\n".join(obstacles))
 
     quota_warnings = shortages or get_headroom_warnings()
-    for warning in (*quota_warnings, *get_zone_warnings()):
+    for warning in (*quota_warnings, *get_other_warnings()):
         echo(f"Warning: {warning}")
     for note in get_notes():
         echo(note)
@@ -103,7 +103,11 @@ def collect_preflight_warnings(account: Account, name: str, requested: Mapping[s
         if find_created_stack(account, name):
             return []
 
-    network_checks = (_check_instance_type_in_zones, _check_dns_conflicts) if "VpcId" in requested else ()
+    network_checks = (
+        (_check_instance_type_in_zones, _check_dns_conflicts, _check_vpc_is_not_open)
+        if "VpcId" in requested
+        else ()
+    )
     values = StackParameters(get_parameter_defaults()) | requested
     before = StackParameters()
 
@@ -152,6 +156,22 @@ def _check_new_copies_have_key(
     """Yield a problem if the change begins to write copies of the snapshots without a KMS key."""
     if problem := find_missing_copy_key_problem(before, values):
         yield problem
+
+
+def _check_vpc_is_not_open(
+    account: Account, _name: str, values: StackParameters, before: StackParameters
+) -> Iterator[Problem]:
+    """Yield a problem if the change admits the whole VPC to a cluster without TLS."""
+    if values.has_tls or values.client_cidr in {"", before.client_cidr}:
+        return
+
+    vpc_range = networks.fetch_vpc_range(account, values.vpc_id)
+    if client_access.includes_range(values.client_cidr, vpc_range):
+        text = (
+            f"with Tls=off and ClientCidr={values.client_cidr}, every host of the VPC can read and change all data,"
+            " unless etcd's authentication is enabled"
+        )
+        yield Problem("security-group", text, client_access.NARROW_CLIENTS_ADVICE)
 
 
 def _has_any_parameter_changed(values: StackParameters, before: StackParameters, *names: str) -> bool:

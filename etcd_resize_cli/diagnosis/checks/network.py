@@ -1,10 +1,11 @@
-"""Check for rules that the stack's security groups lack. No stack update restores a rule that has not changed."""
+"""Check whether the security groups admit too little or too much. No stack update restores an unchanged rule."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Network
 
+from etcd_resize_cli.cloud.network import client_access
 from etcd_resize_cli.cloud.network.security_rules import ALL_ADDRESSES, FUNCTION_GROUP, MEMBER_GROUP, Rule
 from etcd_resize_cli.diagnosis.actions import AwsCommand
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
@@ -39,9 +40,27 @@ def check_clients_are_admitted(situation: Situation) -> Iterator[Finding]:
         yield Finding(
             "security-group",
             f"the members' security group {group} admits no client",
-            "set ClientCidr to the clients' addresses, or ClientSecurityGroupId to their security group",
+            client_access.ADMIT_CLIENTS_ADVICE,
             severity=Severity.WARNING,
         )
+
+
+def check_vpc_is_not_open(situation: Situation) -> Iterator[Finding]:
+    """Warn if every host of the VPC can write without credentials. The cluster works, so this is not a problem."""
+    if not (vpc_range := situation.open_vpc_range):
+        return
+
+    if client_access.includes_range(situation.parameters.client_cidr, vpc_range):
+        remedy = client_access.NARROW_CLIENTS_ADVICE
+    else:
+        remedy = "narrow the rules for port 2379 that were added to the members' security group"
+
+    yield Finding(
+        "security-group",
+        f"every host of the VPC ({vpc_range}) can read and change all data without credentials",
+        f"{remedy}. Alternatively, enable authentication (docs/guides/etcd-auth.md)",
+        severity=Severity.WARNING,
+    )
 
 
 def _build_finding(rules: Sequence[Rule], situation: Situation, remedy: str, severity: Severity) -> Finding:

@@ -31,7 +31,8 @@ SNAPSHOT_KEY_PATTERN = re.compile(rf"(?:.*/)?{SNAPSHOTS_PREFIX}[^/]+")
 COPY_KEY_PATTERN = re.compile(rf"[0-9]{{12}}/[a-z0-9-]+/[^/]+/{SNAPSHOTS_PREFIX}[^/]+")
 """The key of a snapshot copy in ``SnapshotCopyBucket``."""
 NON_TRANSFERABLE_PARAMETERS = {
-    *networks.VPC_SPECIFIC_PARAMETERS,
+    # Without the copy's ClientCidr, the new stack would admit its whole VPC.
+    *(name for name in networks.VPC_SPECIFIC_PARAMETERS if name != "ClientCidr"),
     *REPLACEMENT_MARKER_PARAMETERS,
     MANAGED_BY_PARAMETER,
     *("ExistingEndpoints", "ExistingTlsBucketKey", "RestoreFrom", "RestoreLeases", "SnapshotCopyBucket"),
@@ -107,6 +108,12 @@ def find_snapshot_and_build_new_stack_parameters(
         if value and name not in {*new_parameters, *REPLACEMENT_MARKER_PARAMETERS}
     ]:
         echo(f"Parameters of the lost region are left out: {', '.join(left_out)}")
+
+    if new_parameters.get("ClientCidr") and "ClientCidr" not in requested:
+        echo(
+            f"The copy's ClientCidr={new_parameters['ClientCidr']} is kept. If the clients have other addresses here,"
+            " set ClientCidr to these."
+        )
 
     return [
         *(f"{name}={value}" for name, value in new_parameters.items() if name not in requested),

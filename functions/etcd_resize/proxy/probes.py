@@ -128,10 +128,16 @@ def read_cluster_status_and_test_voters(
         store = key_values.EtcdKeyStore(etcd)
         find_paused = partial(patroni_keys.find_paused_clusters, store, delete_resumed=bool(key))
         paused = _run_optional_probe(find_paused) if view.has_quorum else None
+        is_anonymous_accepted = _run_optional_probe(etcd.probe_anonymous_access) if view.has_quorum else None
 
         metrics_by_url = metrics.result() or {}
         return operations.ExaminationWithStatuses(
-            view, voter_tests, permission_problem, tuple(metrics_by_url.values()), paused_patroni=paused
+            view,
+            voter_tests,
+            permission_problem,
+            tuple(metrics_by_url.values()),
+            paused_patroni=paused,
+            accepts_anonymous_clients=is_anonymous_accepted,
         )
 
 

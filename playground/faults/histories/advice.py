@@ -56,7 +56,8 @@ def _is_fine(world: FaultWorld, status_output: str) -> bool:
 def _warns_only_of_own_choices(world: FaultWorld) -> bool:
     """Return whether the only warnings follow from the history's choices.
 
-    These are a size that needs one zone, no clients, and faults that have made the stack restart a member repeatedly.
+    These are a size that needs one zone, no clients, a whole VPC without TLS, and faults that have made the stack
+    restart a member repeatedly.
     """
     status = world.run_shell_line(f"etcd-resize --stack {world.stack} status --json 2>/dev/null")
     findings = json.loads(status.stdout)["diagnosis"] if status.returncode == 0 else []
@@ -65,7 +66,7 @@ def _warns_only_of_own_choices(world: FaultWorld) -> bool:
         warning["kind"] for warning in warnings if "restarted automatically" not in warning["text"]
     )
     if kinds in (["security-group"], ["security-group", "zone"]):
-        return not world.get_parameter("ClientCidr")
+        return not world.get_parameter("ClientCidr") or world.get_parameter("Tls") == "off"
     return bool(warnings) and kinds in ([], ["zone"])
 
 

@@ -351,6 +351,9 @@ class FakeGateway:
     def asks_for_users(self) -> bool:
         return self.cluster.root is not None
 
+    def probe_anonymous_access(self) -> bool | None:
+        return self.cluster.root is None and not any(url.startswith("https:") for url in self.endpoints)
+
     def add_learner(self, peer_url: str) -> None:
         cluster = self.cluster
         settled = [
