@@ -30,7 +30,7 @@ from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.command_line.corrections import CommandLine
-from etcd_resize_cli.deployment.checks import kms_keys, quota
+from etcd_resize_cli.deployment.checks import ca_change, kms_keys, quota
 from etcd_resize_cli.deployment.release_template import check_new_stack_settings, get_parameter_defaults
 from etcd_resize_cli.diagnosis.zones.placement import suggest_safer_size
 from etcd_resize_cli.errors import CommandError
@@ -75,6 +75,7 @@ def run_preflight_checks(
         _check_image_is_parameter,
         _check_new_copies_have_key,
         kms_keys.check_new_keys,
+        ca_change.check_new_authorities,
     )
     get_shortages = _start_account_limit_checks(account, name, values, before, command_line)
     get_headroom_warnings = start_checks(partial(_check_vcpu_headroom, command_line=command_line))

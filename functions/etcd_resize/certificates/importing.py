@@ -22,6 +22,7 @@ from etcd_resize.errors import Missing, Refused
 from etcd_resize.model.certificates.client_registry import ClientRegistry
 from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.records import ManagedMember
+from etcd_resize.planning.access.ca_change import CaHistory, check_is_single_step
 
 
 def ensure_authorities(authority: CertificateAuthority) -> None:
@@ -43,8 +44,7 @@ def ensure_authorities(authority: CertificateAuthority) -> None:
         trusted = record.get("trusted", [1]) if record else numbers
         if trusted == numbers and stored:
             return
-        if numbers[0] not in trusted or trusted[0] not in numbers:
-            raise _build_ca_rotation_error(trusted, numbers)
+        check_is_single_step(trusted, numbers)
 
         authorities = record.get("authorities") or (
             {"1": {name: record[name] for name in ("certificate", "key", "crl") if name in record}}
@@ -67,6 +67,24 @@ def ensure_authorities(authority: CertificateAuthority) -> None:
             authority.cluster, CA_DOCUMENT, encode_json(_normalize_ca_document(CA_DOCUMENT, document))
         ):
             return
+
+
+def read_ca_history(authority: CertificateAuthority, trusted_by_members: Sequence[int]) -> CaHistory | None:
+    """Read the numbers of the CAs that the cluster has, or will inherit. Return None if it gets its first CA."""
+    location = authority.tls_settings.inherited_ca_location
+    if stored := authority.key_store.read_pki_object(authority.cluster, CA_DOCUMENT):
+        document = json.loads(stored)
+    elif location and not _has_issued_function_certificate(authority):
+        document = parse_ca_document(location, authority.key_store.read_object_from_other_bucket(location))
+    else:
+        return None
+
+    return CaHistory(document.get("trusted", [1]), list_ca_numbers(document), trusted_by_members)
+
+
+def list_ca_numbers(document: Mapping[str, Any]) -> list[int]:
+    """Return the numbers of all CAs in a CA document, including those that are no longer trusted."""
+    return sorted(map(int, document.get("authorities", [1])))
 
 
 def import_adopted_authority(authority: CertificateAuthority) -> None:
@@ -175,15 +193,3 @@ def _normalize_ca_document(location: str, document: Mapping[str, Any]) -> dict[s
             for number, record in document["authorities"].items()
         }
     return normalized
-
-
-def _build_ca_rotation_error(trusted: Sequence[int], requested: Sequence[int]) -> Refused:
-    """Build the error for a change of CAs that is impossible in one step. Its remedy lists the necessary steps."""
-    old = trusted[0]
-    new = requested[0] if requested[0] not in trusted else next(iter(set(requested) - {old}), 0)
-    current, goal = (",".join(map(str, numbers)) for numbers in (trusted, requested))
-    steps = [numbers for numbers in (f"{old},{new}", f"{new},{old}", str(new)) if numbers != current]
-    return Refused(
-        f"TlsAuthorities cannot go from {current} to {goal} at once",
-        f"deploy {steps[0]} first, then {steps[1]}",
-    )

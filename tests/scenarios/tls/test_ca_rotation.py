@@ -98,7 +98,7 @@ def test_authority_is_rotated_in_three_updates() -> None:
     assert world.read_bundle_file("ca.pem").count("BEGIN") == 1
 
 
-def test_revocations_of_a_retired_authority_leave_the_list_until_it_is_trusted_again() -> None:
+def test_revocations_of_a_retired_authority_leave_the_list_until_a_rollback() -> None:
     world = RotatingCluster(1)
 
     def read_crl() -> tuple[set[int], int]:
@@ -127,7 +127,7 @@ def test_revocations_of_a_retired_authority_leave_the_list_until_it_is_trusted_a
     assert read_crl() == (serials, number), "the members still trust the old CA"
     world.send_cluster_event(world.stack_members, "to 2")
     assert read_crl() == ({0xB}, number)
-    world.send_settings_event(TlsAuthorities="2,1")
+    world.roll_back_settings(world.settings | {"TlsAuthorities": "2,1"})
     assert read_crl() == (serials, number)
 
 
@@ -216,7 +216,8 @@ def test_authority_rotation_can_be_rolled_back_at_any_change(step: str) -> None:
             world.send_cluster_event(world.stack_members, "event")
         except Killed:
             world.clock.sleep(60)
-            world.deploy_authorities(before, "rollback")
+            world.roll_back_settings(world.settings | {"TlsAuthorities": before})
+            world.send_cluster_event(world.stack_members, "rollback")
             assert {machine.authorities for machine in world.machines.values()} == authorities_before
         return world.crash_injector.changes_made
 

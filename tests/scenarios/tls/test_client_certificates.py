@@ -19,6 +19,7 @@ from etcd_resize.model.identity import Identity
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.access import clients
 from etcd_resize.planning.access.users import UserAccount
+from etcd_resize.resources.settings import validation
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.builders.situations import format_headline
 from tests.support.fakes.services.bucket import FakeBucket
@@ -323,7 +324,7 @@ def test_a_second_disconnect_is_refused_while_the_first_one_runs() -> None:
     assert len(invoke_action(world, "disconnect")["Restarted"]) == 3
 
 
-def test_only_the_newest_certificate_of_an_application_raises_the_alarm() -> None:
+def test_newest_certificate_raises_the_alarm_even_after_its_expiry() -> None:
     world = TlsCluster(1)
     for step in (("add", "orders"), ("add", "gone"), ("revoke", "gone")):
         invoke_action(world, *step)
@@ -344,6 +345,44 @@ def test_only_the_newest_certificate_of_an_application_raises_the_alarm() -> Non
     assert (collect_warnings(world), is_expiry_alarm_firing(world)) == ({}, False)
 
 
+def test_older_certificate_raises_the_alarm_until_it_is_revoked_or_has_expired() -> None:
+    world = TlsCluster(1)
+    for name in ("billing", "orders"):
+        invoke_action(world, "add", name)
+    world.advance_and_renew(1065 * DAY_SECONDS)
+    for name in ("billing", "orders", "shared"):
+        invoke_action(world, "renew", name)
+    assert (collect_warnings(world), is_expiry_alarm_firing(world)) == ({}, False)
+
+    world.advance_and_renew(2 * DAY_SECONDS)
+    report = check_cluster_health(world.stack())
+    assert report
+    assert list(map(str, report.warnings)) == [
+        (
+            "older certificates that billing, orders may still use expire soon, the first in 29 days: install the new"
+            " files, and then run etcd-resize client revoke billing --old, etcd-resize client revoke orders --old"
+        )
+    ]
+
+    invoke_action(world, "revoke", "billing", old=True)
+    assert (collect_warnings(world), is_expiry_alarm_firing(world)) == (
+        {"an older certificate that orders may still use expires in 29 days": ""},
+        True,
+    )
+
+    world.advance_and_renew(30 * DAY_SECONDS)
+    assert (collect_warnings(world), is_expiry_alarm_firing(world)) == ({}, False)
+
+
+def test_no_warning_advises_revoking_the_only_certificate_that_works() -> None:
+    older = IssuedCertificate("orders", "a", 10 * DAY_SECONDS, (1,))
+    untrusted = IssuedCertificate("orders", "b", 1000 * DAY_SECONDS, (2, 1))
+
+    (warning,) = clients.find_certificate_warnings(ClientRegistry((older, untrusted)), (1,), now=0, limit=30)
+
+    assert warning.command == "etcd-resize client renew orders"
+
+
 def test_expiring_shared_bundle_raises_alarm_until_user_fetches_newest() -> None:
     world = TlsCluster(1)
     for days in (0, 366, 366, 335):
@@ -358,6 +397,13 @@ def test_expiring_shared_bundle_raises_alarm_until_user_fetches_newest() -> None
     assert (collect_warnings(world), is_expiry_alarm_firing(world)) == ({}, False)
 
 
+@pytest.fixture
+def _unchecked_ca_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a change of the CA lock out clients, as a rollback or the previous release can."""
+    monkeypatch.setattr(validation, "check_requested_authorities", lambda *_: None)
+
+
+@pytest.mark.usefixtures("_unchecked_ca_changes")
 def test_status_lists_clients_that_next_ca_rotation_step_would_lock_out() -> None:
     world = TlsCluster(1)
     for name in ("orders", "forgotten"):
@@ -373,6 +419,7 @@ def test_status_lists_clients_that_next_ca_rotation_step_would_lock_out() -> Non
     ]
 
 
+@pytest.mark.usefixtures("_unchecked_ca_changes")
 def test_clients_with_the_same_problem_share_one_warning_and_the_headline_counts_them() -> None:
     world = TlsCluster(1)
     for name in ("a", "b", "c"):

@@ -93,7 +93,9 @@ def follow_warnings(world: SimulatedStack) -> list[str]:
     for _ in range(10):
         if not (warnings := list_warnings(world)):
             return deployed
-        if warnings[-1].kind == "client":
+        if names := re.findall(r"client revoke (\S+) --old", warnings[-1].remedy):
+            assert "Refused" not in invoke_action(world, "revoke", names[0], old=True)
+        elif warnings[-1].kind == "client":
             assert "Refused" not in invoke_action(world, "renew", warnings[-1].command.split()[-1])
         else:
             deployed += re.findall(

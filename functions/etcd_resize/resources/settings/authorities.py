@@ -5,14 +5,41 @@ from __future__ import annotations
 import logging
 
 from etcd_resize.certificates import importing
+from etcd_resize.cloudformation.stored_settings import changes_settings
 from etcd_resize.engine.adoption import ca_import
 from etcd_resize.engine.stack import (
     ManagedStack,
 )
 from etcd_resize.errors import Refused
+from etcd_resize.model.certificates.client_registry import ClientRegistry
+from etcd_resize.model.records import State
+from etcd_resize.planning.access.ca_change import check_ca_change
 from etcd_resize.resources.settings.permissions import retry_until_permitted
 
 logger = logging.getLogger(__name__)
+
+
+def check_requested_authorities(stack: ManagedStack, state: State) -> None:
+    """Raise Refused if a new value of TlsAuthorities is unsafe. This writes nothing.
+
+    A value that the stack already has is never refused, because that would block the replacement of a member.
+    """
+    authority = stack.authority
+    if (
+        not authority
+        or stack.settings.endpoints
+        or not changes_settings(stack.stored_settings, "TlsAuthorities")
+    ):
+        return
+
+    history = importing.read_ca_history(authority, state.authorities)
+    if history is None:
+        return
+
+    # A cluster without members has no client to lock out, and cannot renew a certificate yet.
+    store = stack.services.state_store
+    clients = store.read_client_certificate_registry(stack.prefix) if state.members else ClientRegistry()
+    check_ca_change(history, authority.tls_settings.authorities, clients, stack.services.clock.time())
 
 
 def ensure_ca_and_check_credentials_readable(stack: ManagedStack) -> None:
