@@ -250,7 +250,9 @@ def test_application_with_a_secret_survives_a_ca_rotation(
         == try_credentials_on_each_member(second, world)
         == [True]
     )
-    desk.run_commands(["etcd-resize client renew leaked"])
+    refusal = desk.run_commands(["! etcd-resize deploy TlsAuthorities=2,1 --dry-run"])
+    assert "would lock out forgotten, leaked" in refusal
+    desk.run_commands(["etcd-resize client renew leaked", "etcd-resize client renew forgotten"])
     desk.deploy(["etcd-resize deploy TlsAuthorities=2,1"])
     third = install_bundle(renew_command)
     assert (
@@ -261,12 +263,14 @@ def test_application_with_a_secret_survives_a_ca_rotation(
     )
     desk.run_commands(["etcd-resize client revoke leaked"])  # The other CA signs the CRL.
     assert try_credentials_on_each_member(read_issued_credentials(desk, "leaked"), world) == [False]
+    assert "would lock out forgotten" in world.deploy(1, TlsAuthorities="2").reason
+    desk.run_commands(["etcd-resize client renew forgotten"])
     desk.deploy(["etcd-resize deploy TlsAuthorities=2"])
     assert (try_credentials_on_each_member(second, world), try_credentials_on_each_member(third, world)) == (
         [False],
         [True],
     )
-    assert "forgotten cannot connect" in desk.run_commands(["etcd-resize status"])
+    assert "authority 1 is retired" in world.deploy(1, TlsAuthorities="2,1").reason
     fourth = install_bundle(renew_leaked_command)
     assert "Restarted secrets-1" in desk.run_commands([revoke_leaked_command])
     assert (try_credentials_on_each_member(third, world), try_credentials_on_each_member(fourth, world)) == (
