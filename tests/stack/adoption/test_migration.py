@@ -271,7 +271,9 @@ def test_cluster_on_the_users_ca_moves_out_and_survives_the_deletion(
     addresses = cleanup.enter_context(provide_host_addresses(playground, TESTS_NETWORK, 3))
     own = InstallerCluster(KUBEADM, tmp_path / "ca", addresses)
     location = own.prepare_join_parameters(playground)["ExistingTlsBucketKey"]
-    assert SHARED_CA_WARNING in shell.deploy(own_ca_commands, {"my-bucket/authority.json": f"{location} …"})
+    assert SHARED_CA_WARNING in shell.deploy(
+        own_ca_commands, {"my-bucket/ca/authority.json": f"{location} …"}
+    )
     own.run_etcdctl("put", "key", "value", endpoints=world.endpoints)
     shell.run_commands(copy_bucket_commands, {"my-copies": "way-out"})
     region, account = playground.get_stack_id("etcd").split(":")[3:5]
