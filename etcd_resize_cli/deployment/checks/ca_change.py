@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from etcd_resize.cloudformation.validators import parse_ca_numbers
+from etcd_resize.cloudformation.stored_settings import parse_setting
 from etcd_resize.errors import Problem, Refused
 from etcd_resize.model.certificates.certificate_operations import ListCertificates
 from etcd_resize.model.certificates.client_registry import ClientRegistry
@@ -25,11 +25,10 @@ def check_new_authorities(
     if not before.has_tls or before.existing_endpoints:
         return
 
-    try:
-        trusted = parse_ca_numbers(before.get("TlsAuthorities", "").strip())
-        requested = parse_ca_numbers(values.get("TlsAuthorities", "").strip())
-    except ValueError:  # The stack is new, or CloudFormation must resolve or refuse the value.
-        return
+    trusted = parse_setting(before, "TlsAuthorities")
+    requested = parse_setting(values, "TlsAuthorities")
+    if not (isinstance(trusted, tuple) and isinstance(requested, tuple)):
+        return  # The stack is new, or CloudFormation must resolve or refuse the value.
     if requested == trusted:
         return
 
