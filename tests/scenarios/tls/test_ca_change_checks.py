@@ -86,9 +86,10 @@ def test_new_stack_does_not_trust_an_inherited_retired_authority(requested: str)
     world.resize(1, TlsAuthorities="2", **inheritance)
 
 
-def test_last_step_can_be_taken_back_until_the_members_have_finished_it() -> None:
+@pytest.mark.parametrize("step", ["2", "2,3"])
+def test_last_step_can_be_taken_back_until_the_members_have_finished_it(step: str) -> None:
     world = create_cluster("1,2", "2,1")
-    world.send_settings_event(TlsAuthorities="2")
+    world.send_settings_event(TlsAuthorities=step)
 
     deploy_steps(world, "2,1")
 
