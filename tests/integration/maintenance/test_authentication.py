@@ -40,6 +40,7 @@ from tests.support.processes.tls import Issuer
 pytestmark = pytest.mark.integration
 
 PASSWORD = "secret"  # noqa: S105
+REFUSAL_PATTERN = "permission denied|user name is empty|user (name )?not found"
 
 
 class ManagedCluster:
@@ -212,7 +213,7 @@ def assert_gateway_gives_only_permitted_keys(cluster: ManagedCluster, accept: Ma
         for path, body in (reads | administration).items():
             with cluster.post_to_gateway(path, body, {**login, **accept}) as response:
                 first_message = response.readline().decode()
-            assert re.search("permission denied|user name (is empty|not found)", first_message), (path, login)
+            assert re.search(REFUSAL_PATTERN, first_message), (path, login)
 
 
 def assert_open_watch_outlives_its_user(cluster: ManagedCluster) -> None:

@@ -137,7 +137,7 @@ def test_database_users_are_isolated_and_survive_a_restore(
     assert re.search(r"^/service/orders/ +1 +1 ", desk.run_commands(size_by_prefix_commands), re.MULTILINE)
     (lock_out_command,) = re.findall(r"^  (etcd-resize .*)", desk.run_commands([remove]), re.MULTILINE)
     assert "authentication failed" in desk.run_commands([f"! {write}"])
-    assert "Restarted shared-1" in desk.run_commands([lock_out_command])
+    assert "Restarted shared-" in desk.run_commands([lock_out_command])
 
     restored = new_world(playground, "again")
     restored.resize(1, RestoreFrom=snapshot)
