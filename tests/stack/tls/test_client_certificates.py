@@ -166,6 +166,10 @@ def assert_expiry_is_reported(world: World, desk: DocShell) -> None:
 
     wait_until(is_metric_logged, "the metric of CertificateAlarm", 20)
     desk.run_commands(["etcd-resize client renew app --folder app"])
+    revoke_old_command, *_ = re.findall(
+        r"run (etcd-resize .* --old)", desk.run_commands(["etcd-resize status"])
+    )
+    desk.run_commands([revoke_old_command])
     assert "expires" not in desk.run_commands(["etcd-resize status"])
 
 
