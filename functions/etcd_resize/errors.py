@@ -43,7 +43,7 @@ ProblemKind = Literal[
     "flapping", "downgrade", "starting", "stopped", "unknown",
     "zone", "capacity", "unfenced", "cpu", "security-group", "join", "options", "disowned", "unbuilt",
     "obsolete-dns", "split", "changed", "rolled-back", "denied",
-    "new-clients", "dns", "dns-record", "ca-expiring", "ca-expired", "key", "restart-failed",
+    "new-clients", "dns", "dns-record", "ca-expiring", "ca-expired", "key", "restart-failed", "user-data",
 ]  # fmt: skip
 """The categories of problems. The CLI of one release reads the responses of another release's functions, so a kind
 must never change its name or its meaning."""

@@ -67,6 +67,10 @@ esac"""
 """cloud-init has deprecated the variable, and uses a placeholder if the metadata service does not respond. An
 unknown ID counts as unchanged, because a changed ID makes the script discard the member."""
 _FETCH_CONTENT_TYPE = "text/x-etcd-resize"
+_SAVE_ERRORS_SCRIPT = f"{INSTANCE_CONFIG_DIR}/save_boot_errors.sh"
+_SAVE_ERRORS_DROP_IN_PATH = f"{SYSTEMD_UNIT_DIR}/cloud-init-local.service.d/etcd-resize.conf"
+"""cloud-init's first stage deletes the errors of the previous boot. A script that runs just before it finds them,
+however suddenly that boot has ended."""
 _UPGRADE_HOUR_SCRIPT = f"{INSTANCE_CONFIG_DIR}/upgrade_hour.sh"
 _UPGRADE_HOURS = (4, 8, 10, 12, 14, 16, 18, 20, 22, 0, 2)
 """The hour of the image's automatic upgrades, by the member's number. The timer adds a random delay of up to an hour.
@@ -133,6 +137,8 @@ def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
         ),
         PROFILE_PATH: render_etcdctl_shell_profile(spec),
         _UPGRADE_HOUR_SCRIPT: read_program("upgrade_hour.sh"),
+        _SAVE_ERRORS_SCRIPT: read_program("save_boot_errors.sh"),
+        _SAVE_ERRORS_DROP_IN_PATH: join_lines("[Service]", f"ExecStartPre=-/bin/sh {_SAVE_ERRORS_SCRIPT}"),
         **instance_files.build_agent_files_with_etcd_wrapper(
             spec, ETCD_UNIT, spec.build_etcd_environment(), launcher_path, etcd_path
         ),

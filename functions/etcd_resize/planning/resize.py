@@ -40,6 +40,7 @@ from etcd_resize.model.plan import (
     WithdrawAddresses,
 )
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.boot_errors import FAILED_USER_DATA_REMEDY, describe_boot_errors
 from etcd_resize.planning.deletion.departure import plan_departure
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.causes import (
@@ -127,6 +128,8 @@ class DesiredState:
     """Whether a repair or a restore is in progress, so that the members join on their own instances."""
     is_created_from_snapshot: bool = False
     """Whether this event creates the stack's cluster from a snapshot."""
+    user_data_hashes: Mapping[DesiredMember, str] = field(default_factory=dict)
+    """The hash of the ``BaseUserData`` with which each member was launched. It is empty without a document."""
 
     @property
     def addresses(self) -> frozenset[str]:
@@ -214,6 +217,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
     if view is None:
         steps = (
             _plan_refusal_if_new_instance_failed_or_incompatible(observed, new_members, ())
+            or _plan_refusal_if_new_user_data_failed(target, observed, new_members)
             or _plan_wait_if_new_instances_not_ready(target, observed, progress, new_members)
             or _plan_bootstrap(target, observed, progress)
         )
@@ -228,6 +232,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
             or _plan_refusal_if_new_instance_failed_or_incompatible(
                 observed, new_members, [member.health.version for member in view.voters]
             )
+            or _plan_refusal_if_new_user_data_failed(target, observed, new_members)
             or _plan_early_join_commands(target, view, observed, progress, new_members)
             or _plan_wait_if_new_instances_not_ready(target, observed, progress, new_members)
             or _plan_join(target, view, observed, progress, new_members)
@@ -358,6 +363,42 @@ def _plan_refusal_if_new_instance_failed_or_incompatible(
             remedies.append(error.problem.remedy)
 
     return (Refuse("; ".join(problems), "; ".join(dict.fromkeys(remedies))),) if problems else ()
+
+
+def _plan_refusal_if_new_user_data_failed(
+    target: DesiredState, observed: ObservedState, new_members: Sequence[DesiredMember]
+) -> tuple[Step, ...]:
+    """Return a ``Refuse`` step if a ``BaseUserData`` that no serving member runs has failed on a new instance.
+
+    An instance that is about to reboot is refused only afterwards, when its output can be saved. It does not join in
+    the meantime.
+    """
+    view = observed.view
+    is_starting_recovered_cluster = view is None and target.is_recovered
+    if is_starting_recovered_cluster or _is_restoring_service(target, view, new_members):
+        return ()
+
+    running_hashes = _collect_running_user_data_hashes(target, view)
+    errors_by_member: dict[str, tuple[str, ...]] = {}
+    for desired in new_members:
+        user_data_hash = target.user_data_hashes.get(desired)
+        is_new = bool(user_data_hash) and user_data_hash not in running_hashes
+        status = observed.get_instance_status(desired)
+        if is_new and status.boot_errors and not status.is_about_to_shut_down:
+            errors_by_member[desired.name] = status.boot_errors
+
+    if not errors_by_member:
+        return ()
+    return (Refuse(describe_boot_errors(errors_by_member), FAILED_USER_DATA_REMEDY),)
+
+
+def _collect_running_user_data_hashes(target: DesiredState, view: ClusterView | None) -> set[str]:
+    """Return the hashes of the documents with which the stack's serving voters were launched."""
+    voters = view.voters if view else ()
+    serving = (
+        _find_desired_member(target.managed_members, voter) for voter in voters if voter.health.serving
+    )
+    return {target.user_data_hashes.get(managed, "") for managed in serving if managed}
 
 
 def _plan_wait_if_new_instances_not_ready(

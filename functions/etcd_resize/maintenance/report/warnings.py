@@ -20,6 +20,7 @@ from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.membership import Member
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize.planning.access import clients
+from etcd_resize.planning.boot_errors import find_boot_warning
 from etcd_resize.planning.health.authorities import find_expiring_ca_warning
 from etcd_resize.planning.health.evidence import find_early_warnings
 from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
@@ -53,6 +54,7 @@ def find_warnings(members: Mapping[Member, ReportedMember], observed: Observatio
     yield from find_pause_warnings(observed.paused_patroni)
 
     yield from find_early_warnings(observed.evidence, observed.now)
+    yield from filter(None, [find_boot_warning(_collect_user_data_errors(observed))])
     yield from (
         describe_scheduled_stop(managed.desired, stop_date)
         for managed in observed.state.members
@@ -107,6 +109,16 @@ def describe_scheduled_stop(member: DesiredMember, stop_date: str) -> Problem:
     command = f"etcd-resize replace {format_command(member.name)}"
     text = f"AWS stops {member.instance}, the instance of {member.name}, on {stop_date}"
     return Problem("instance", text, f"{command} moves the member to a new instance", command)
+
+
+def _collect_user_data_errors(observed: Observations) -> dict[str, tuple[str, ...]]:
+    """Return cloud-init's errors on each member that was launched with a ``BaseUserData``, by the member's name."""
+    evidence = observed.evidence_by_instance
+    return {
+        managed.name: evidence[managed.instance].status.boot_errors
+        for managed in observed.state.members
+        if managed.user_data_hash and evidence[managed.instance].status.joined
+    }
 
 
 def _find_dns_warnings(observed: Observations) -> Iterable[Problem]:

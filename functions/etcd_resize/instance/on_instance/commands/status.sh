@@ -4,6 +4,7 @@
 # The request is not signed, so the response contains nothing secret. It must work on a full or read-only disk, and
 # be cheap on a healthy member, because the functions ask every minute.
 . ./lib/common.sh
+. ./lib/boot_errors.sh
 . ./lib/database.sh
 . ./lib/obstacles.sh
 . ./lib/permissions.sh
@@ -291,6 +292,7 @@ print_certificates() {
 print_state
 echo "protocol $PROTOCOL_VERSION"
 print_shutdown_before_join
+print_boot_errors
 read_unit_state
 print_membership
 print_log_evidence

@@ -1,0 +1,50 @@
+"""Word the errors that cloud-init has recorded on instances, for a refusal and for the health report."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from etcd_resize.errors import Problem
+
+USER_DATA_HELP = "etcd-resize help user-data"
+FAILED_USER_DATA_REMEDY = f"correct BaseUserData, so that each script exits with 0 ({USER_DATA_HELP})"
+
+
+def describe_boot_errors(errors_by_member: Mapping[str, Sequence[str]]) -> str:
+    """Say on which members ``BaseUserData`` has failed, and where. Members with the same errors share a clause."""
+    members_by_errors: dict[str, list[str]] = {}
+    for name, errors in errors_by_member.items():
+        members_by_errors.setdefault(_format_errors(errors), []).append(name)
+
+    return "; ".join(
+        f"BaseUserData has failed on {', '.join(names)}, in cloud-init's {errors}"
+        for errors, names in members_by_errors.items()
+    )
+
+
+def find_boot_warning(errors_by_member: Mapping[str, Sequence[str]]) -> Problem | None:
+    """Return the warning about members that have joined despite their errors, or None if there are none.
+
+    The warning has no command, because a replacement would run the same document, and probably fail again.
+    """
+    failed = {name: errors for name, errors in errors_by_member.items() if errors}
+    if not failed:
+        return None
+
+    remedy = f"correct BaseUserData or the cause of its failure, and replace {', '.join(failed)} ({USER_DATA_HELP})"
+    return Problem("user-data", describe_boot_errors(failed), remedy)
+
+
+def _format_errors(errors: Sequence[str]) -> str:
+    """Format the values of ``InstanceStatus.boot_errors``, such as "bootcmd and scripts-user (script runcmd)"."""
+    scripts_by_module: dict[str, list[str]] = {}
+    for error in errors:
+        module, _, script = error.partition("/")
+        scripts = scripts_by_module.setdefault(module, [])
+        if script:
+            scripts.append(f"script {script}")
+
+    return " and ".join(
+        f"{module} ({', '.join(scripts)})" if scripts else module
+        for module, scripts in scripts_by_module.items()
+    )

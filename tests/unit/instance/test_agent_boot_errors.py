@@ -1,0 +1,79 @@
+"""Test how the agent reports the errors that cloud-init has recorded."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from etcd_resize.instance.on_instance import read_program
+from etcd_resize.model.instance_status import READY
+from tests.support.fakes.instance import FakeInstance, fetch_status
+
+pytestmark = pytest.mark.ci  # These tests run the instance's shell programs.
+
+
+def format_script_error(*scripts: str) -> str:
+    text = f"Runparts: {len(scripts)} failures ({','.join(scripts)}) in 9 attempted commands"
+    return str(("scripts-user", RuntimeError(text)))
+
+
+def boot(instance: FakeInstance, *errors: str) -> None:
+    """Run what precedes cloud-init in a boot, and then replace its record with one that has these errors."""
+    instance.mark_installed()
+    script = instance.folder / "save_boot_errors.sh"
+    script.write_text(read_program(script.name))
+    instance.run("sh", str(script))
+
+    warnings = {"WARNING": [format_script_error("warned")]}
+    stages = {
+        "init": {"errors": [], "recoverable_errors": warnings},
+        "modules-final": {"errors": errors, "recoverable_errors": warnings},
+    }
+    record = instance.folder / "var/lib/cloud/data/status.json"
+    record.parent.mkdir(parents=True, exist_ok=True)
+    record.write_text(json.dumps({"v1": stages}, indent=1, sort_keys=True))
+
+
+@pytest.mark.parametrize(
+    ("errors", "expected"),
+    [
+        ([], ()),
+        ([format_script_error("part-001", "runcmd")], ("scripts-user/part-001", "scripts-user/runcmd")),
+        ([format_script_error("my (new) agent.sh")], ("scripts-user/my__new__agent.sh",)),
+        ([str(("bootcmd", OSError("Command: ['login', 'secret']\nStdout: secret")))], ("bootcmd",)),
+        ([str(("puppet", OSError(format_script_error("secret"))))], ("puppet",)),
+        (["403 Client Error for url: https://example.invalid/?secret"], ("modules-final",)),
+        (["sys.exit(1) called"], ()),
+        ([format_script_error(*"abcdefgh")], tuple(f"scripts-user/{name}" for name in "abcde")),
+    ],
+)
+def test_errors_are_reported_only_by_name_and_in_a_state_that_earlier_releases_accept(
+    instance: FakeInstance, errors: list[str], expected: tuple[str, ...]
+) -> None:
+    boot(instance, *errors)
+
+    status = fetch_status()
+
+    assert (status.state, status.boot_errors) == (READY, expected)
+
+
+def test_missing_record_is_no_error(instance: FakeInstance) -> None:
+    instance.mark_installed()
+
+    status = fetch_status()
+
+    assert (status.state, status.boot_errors) == (READY, ())
+
+
+def test_errors_of_all_boots_up_to_the_join_are_kept(instance: FakeInstance) -> None:
+    boot(instance, format_script_error("first", "each"))
+    boot(instance, format_script_error("each", "second"))
+    expected = ("scripts-user/first", "scripts-user/each", "scripts-user/second")
+    assert fetch_status().boot_errors == expected
+
+    (instance.folder / "join").touch()
+    boot(instance, format_script_error("third"))
+    boot(instance, format_script_error("fourth"))
+
+    assert fetch_status().boot_errors == expected
