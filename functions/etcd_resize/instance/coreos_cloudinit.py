@@ -72,7 +72,6 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
 
     return join_lines(
         "#!/bin/bash",
-        "umask 022",
         instance_files.render_first_boot_script(
             _build_first_boot_files(spec), ETCD_UNIT, f"MEMBER={spec.identity.name}@{spec.identity.address}"
         ),

@@ -317,6 +317,8 @@ def render_first_boot_script(
     The file ``settings`` is written last, and marks the first boot as done. If the image was made from another
     member, the code first removes that member's configuration, and moves its data aside.
 
+    The code sets its own umask, because that of a hardened image would keep etcd's user out of the new directories.
+
     ``instance_marker`` is a ``NAME=value`` assignment that distinguishes this instance from the instance from which
     its image was made.
     """
@@ -326,6 +328,7 @@ def render_first_boot_script(
 
     return f"""\
 {base_user_data.SCRIPT_MARKER} It makes the instance ready to become a member.
+umask 022
 put() {{ mkdir -p "${{1%/*}}" && cat >"$1.new" && chmod "$2" "$1.new" && mv "$1.new" "$1"; }}
 if ! grep -qsx "{instance_marker}" {settings_path}; then
 if [ -e {INSTANCE_CONFIG_DIR} ]; then # the image was made of another member, which this instance must not start again

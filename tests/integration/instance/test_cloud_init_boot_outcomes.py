@@ -103,3 +103,19 @@ def test_image_of_a_member_does_not_start_a_duplicate_member(net: Network, tmp_p
         )
         assert member.list_member_names() == ["etcd-11"]
         assert member.call_json_gateway("kv/range", key=ENCODED_KEY)["count"] == "1"
+
+
+@pytest.mark.parametrize("packaged", [False, True], ids=["archive", "package"])
+def test_instance_joins_although_all_services_have_a_strict_umask(
+    net: Network, tmp_path: Path, *, packaged: bool
+) -> None:
+    def harden(root: Path) -> None:
+        drop_in = root / "etc/systemd/system/service.d/umask.conf"
+        drop_in.parent.mkdir(parents=True)
+        drop_in.write_text("[Service]\nUMask=0077\n")
+
+    instance = SingleMemberInstance(tmp_path / "machine", b"", net, packaged=packaged, prepare=harden)
+    try:
+        assert instance.boot_and_reboot() == (HEALTHY, HEALTHY)
+    finally:
+        instance.machine.kill_and_detach_from_network()

@@ -10,6 +10,8 @@ add_time_server() {
 }
 
 [ ! -e "${0%/*}/state" ] || exit 0
+# timesyncd does not run as root, and its configuration file may not exist yet.
+umask 022
 add_time_server chrony.conf
 # Some versions of ntpd would wait for three servers that agree.
 add_time_server ntp.conf '\ntos minsane 1'

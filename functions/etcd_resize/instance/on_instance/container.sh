@@ -40,6 +40,8 @@ schedule_fedora_reboots() {
     fi
 }
 
+# Zincati does not run as root, so it could not read a file with the umask of prepare.sh.
+umask 022
 print_etcd_drop_in >"$UNIT_DIR/$UNIT.d/98-etcd-resize.conf"
 schedule_flatcar_reboots
 schedule_fedora_reboots

@@ -77,6 +77,8 @@ mark_data() {
     record_data
 }
 
+# Root writes the mark, and etcd's user reads it.
+umask 022
 case $1 in
     check) check_data ;;
     mark) mark_data ;;

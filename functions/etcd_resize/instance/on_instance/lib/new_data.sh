@@ -83,6 +83,8 @@ build_data_directory() {
 # Download the snapshot unless the source is the member's own data, and build the data directory $1/new from it.
 build_new_data() {
     local file="$DATABASE_FILE"
+    # The parents of the data directory stay root's, and etcd's user must be able to enter them.
+    (umask 022 && mkdir -p "$(dirname "$DATA")") || return
     mkdir -p "${1:?}" || return
     if [ "$source" != data ]; then
         file=$1/db
