@@ -185,8 +185,9 @@ def test_new_member_gets_join_command_before_it_is_added_as_learner(size: int) -
     [
         ("", 0, 1.0, "has not contacted the other members yet"),
         ("", 0, 20.0, "cannot reach the other members: its etcd has logged no error"),
-        ("", 1, 1.0, "cannot reach the other members: the last line"),
-        ("the last line", 0, 1.0, "cannot reach the other members: the last line"),
+        ("", 1, 1.0, "cannot start its etcd: the last line"),
+        ("the last line", 0, 1.0, "cannot start its etcd: the last line"),
+        ("cannot fetch cluster info", 1, 1.0, "cannot reach the other members: the last line"),
     ],
 )
 def test_log_of_joining_member_is_a_cause_only_after_its_etcd_has_exited(
