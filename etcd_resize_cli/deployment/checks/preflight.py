@@ -20,6 +20,7 @@ from etcd_resize.model.replacement import MEMBER_NUMBERS
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.network.hosted_zone_move import list_foreign_names
 from etcd_resize.planning.network.zones import describe_critical_zone
+from etcd_resize.planning.new_members import find_architecture_obstacle
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
 from etcd_resize_cli.cloud.cloudformation.stacks import find_created_stack, find_stack, get_stack
@@ -50,7 +51,7 @@ def run_preflight_checks(
     command_line: CommandLine | None = None,
     enforce_quota: bool = True,
 ) -> None:
-    """Check a stack change against the vCPU quota, the availability zones, the DNS zones and the image size.
+    """Check a stack change against the vCPU quota, the availability zones, the DNS zones and the image.
 
     Raise one CommandError with all problems that would make the change fail or do harm. Print the other findings.
 
@@ -73,6 +74,7 @@ def run_preflight_checks(
         _check_instance_type_in_zones,
         _check_dns_conflicts,
         _check_image_is_parameter,
+        _check_image_fits_instance_type,
         _check_new_copies_have_key,
         kms_keys.check_new_keys,
         ca_change.check_new_authorities,
@@ -122,7 +124,9 @@ def collect_preflight_warnings(account: Account, name: str, requested: Mapping[s
     start_checks = partial(_start_checks, account, name, values, before)
     get_shortages = _start_account_limit_checks(account, name, values, before, None)
     get_headroom_warnings = start_checks(partial(_check_vcpu_headroom, command_line=None))
-    get_other_warnings = start_checks(_check_image_fits_volume, *network_checks)
+    get_other_warnings = start_checks(
+        _check_image_fits_instance_type, _check_image_fits_volume, *network_checks
+    )
 
     messages = (get_shortages() or get_headroom_warnings()) + get_other_warnings()
     return [f"Warning: {message}" for message in messages]
@@ -329,6 +333,27 @@ def _check_image_is_parameter(
             "ImageId must be the name of an SSM parameter, and not the ID of an image",
             f"store {image} in a parameter, as docs/guides/replacing.md#stay-on-an-image shows",
         )
+
+
+def _check_image_fits_instance_type(
+    account: Account, _: str, values: StackParameters, before: StackParameters
+) -> Iterator[Problem]:
+    """Yield a problem if the change pairs an instance type with an image of another CPU architecture.
+
+    Like the stack, this accepts a mismatch that the stack already has.
+    """
+    is_image_id = values.image_parameter.startswith("ami-")
+    if is_image_id or not _has_any_parameter_changed(values, before, "ImageId", "InstanceType"):
+        return
+
+    architecture = quota.read_image_architecture(account, values.image_parameter)
+    obstacle = find_architecture_obstacle(values.instance_type, architecture)
+    if not obstacle:
+        return
+
+    keeps_type = not _has_any_parameter_changed(values, before, "InstanceType")
+    if not (keeps_type and quota.read_image_architecture(account, before.image_parameter) == architecture):
+        yield Problem("refused", obstacle.text, obstacle.to_problem().remedy)
 
 
 def _check_image_fits_volume(

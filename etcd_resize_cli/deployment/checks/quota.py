@@ -181,13 +181,13 @@ def _find_suitable_instance_type(
     with suppress(BotoCoreError, ClientError):
         subnets = ec2.describe_subnets(SubnetIds=parameters.subnets)["Subnets"] if parameters.subnets else []
         zones = {subnet["AvailabilityZone"] for subnet in subnets}
-        for candidate in candidates.get(_read_image_architecture(account, parameters.image_parameter), ()):
+        for candidate in candidates.get(read_image_architecture(account, parameters.image_parameter), ()):
             if (offered := list_zones_offering_instance_type(account, candidate)) and zones <= set(offered):
                 return candidate
     return None
 
 
-def _read_image_architecture(account: Account, image_parameter: str) -> str:
+def read_image_architecture(account: Account, image_parameter: str) -> str:
     """Return EC2's name for the architecture of the AMI in an SSM parameter, or an empty string if unknown."""
     if match := PUBLIC_IMAGE_PATTERN.match(image_parameter):
         return match[1].replace("amd64", "x86_64")

@@ -85,7 +85,7 @@ def find_join_obstacles(member: NewMember, cluster: RunningCluster) -> list[Join
 
     The version and the quota of a stack's first members are checked when these members are created.
     """
-    obstacles = [_find_architecture_obstacle(member)]
+    obstacles = [find_architecture_obstacle(member.instance_type, member.image_architecture)]
     if cluster.members:
         obstacles += [_find_version_obstacle(member, cluster), _find_quota_obstacle(member, cluster)]
     return list(filter(None, obstacles))
@@ -129,15 +129,15 @@ def _find_quota_obstacle(member: NewMember, cluster: RunningCluster) -> JoinObst
     return JoinObstacle(error.problem.text, parameters, {"QuotaBackendBytes": str(quota), **volume})
 
 
-def _find_architecture_obstacle(member: NewMember) -> JoinObstacle | None:
-    needed = get_instance_type_architecture(member.instance_type)
-    image = member.image_architecture
+def find_architecture_obstacle(instance_type: str, image: str) -> JoinObstacle | None:
+    """Return an obstacle if the instance type certainly cannot run an image of the architecture ``image``."""
+    needed = get_instance_type_architecture(instance_type)
     if needed in {"", image} or image not in _BURSTABLE_FAMILIES:
         return None
-    size = member.instance_type.partition(".")[2]
+    size = instance_type.partition(".")[2]
     matching = f"{_BURSTABLE_FAMILIES[image]}.{size if size in _BURSTABLE_SIZES else _BURSTABLE_SIZES[-1]}"
     return JoinObstacle(
-        f"InstanceType {member.instance_type} has the architecture {needed}, and the image has {image}",
+        f"InstanceType {instance_type} has the architecture {needed}, and the image has {image}",
         ("InstanceType",),
         {"InstanceType": matching},
         alternative=f"set ImageId to an image for {needed}",
