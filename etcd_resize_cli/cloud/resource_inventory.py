@@ -409,7 +409,7 @@ def _build_permanent_loss_damage(stack: Stack, resource: StackResource) -> Damag
         " and copy this file into a bucket. Then"
         f" run etcd-resize restore with it and --stack {stack.name}-2"
     )
-    text = f"{resource} is deleted for good, so no member can join, and no snapshot is taken"
+    text = f"{resource} is deleted for good, so the members cannot be changed, and no snapshot is taken"
     return Damage(Problem("missing", text, remedy))
 
 

@@ -142,7 +142,10 @@ def test_resize_is_refused_whether_or_not_etcd_lists_the_member(
         remove_by_hand(world, 2)
     instance = get_entry_instance(world.member_entries[1])
     getattr(world.instances, state).add(instance)
-    with pytest.raises(Refused, match=rf"etcd-2 \(its instance {instance} is {state}\): .*Replace2"):
+    summary = f"no member can {'join' if size > 3 else 'leave'}, because these are down"
+    with pytest.raises(
+        Refused, match=rf"{summary}: etcd-2 \(its instance {instance} is {state}\): .*Replace2"
+    ):
         world.send_settings_event(ClusterSize=str(size))
 
 
