@@ -102,7 +102,7 @@ def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user
     ],
 )
 def test_document_that_needs_the_internet_is_found(document: bytes, found: str) -> None:
-    assert find_internet_dependency(document) == found
+    assert find_internet_dependency(document, "eu-west-1") == found
 
 
 def test_members_with_public_addresses_may_reach_what_the_function_cannot() -> None:

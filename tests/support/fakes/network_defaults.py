@@ -33,7 +33,8 @@ def send_defaults_event(
     monkeypatch.setattr(release_defaults, "NetworkInterfaces", lambda: ec2)
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"Provider": "arn", "PublicAddresses": wanted, "Markers": markers.split()}
-    properties |= {"Internet": internet, "SubnetIds": ["subnet-1"], "NewSnapshotCheckMemory": "512"}
+    properties |= {"Internet": internet, "NewUserData": "checksum"}
+    properties |= {"SubnetIds": ["subnet-1"], "NewSnapshotCheckMemory": "512"}
     properties |= {"HostedZoneId": "", "Domain": "etcd.internal", "ExistingEndpoints": "", **domain}
     event = {"RequestType": "Update" if physical else "Create", "StackId": "stack"}
     return release_defaults.handle_release_defaults_resource(

@@ -46,8 +46,8 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     With the ID of a stack that release 0.4 or earlier created, members get public addresses if their subnets assign
     them, because that may be their only internet access. An ID without a memory size stands for ``EARLIER_STACK_MB``.
 
-    Raises Refused if another cluster uses the domain, if the members of a new stack would lack the internet
-    access that they need, or if an update moves the stack to a subnet that cannot reach S3.
+    Raises Refused if another cluster uses the domain, if the members would lack the internet access that a new
+    ``BaseUserData`` needs, or if an update moves the stack to a subnet that cannot reach S3.
     """
     properties = request["ResourceProperties"]
     physical_id = request.get("PhysicalResourceId")
@@ -62,11 +62,11 @@ def handle_release_defaults_resource(request: Event) -> ResourceResponse:
 
     # An older stack cannot add this resource, because Settings refuses its update first.
     if not physical_id:
-        if not properties["PublicAddresses"]:
-            _check_user_data_has_internet_access(properties["Internet"], properties["SubnetIds"])
         physical_id = NEW_STACK_ID + CHECK_MEMORY_SEPARATOR + properties["NewSnapshotCheckMemory"]
 
     is_earlier_stack = physical_id.startswith(LEGACY_ID_PREFIX)
+    if not (properties["PublicAddresses"] or is_earlier_stack):
+        _check_new_user_data_has_internet_access(request)
 
     return ResourceResponse(
         physical_id,
@@ -155,19 +155,39 @@ def _may_be_rollback(stack: StackDescription, subnets: Sequence[str]) -> bool:
     )
 
 
-def _check_user_data_has_internet_access(dependency: str, subnets: Sequence[str]) -> None:
-    """Raise Refused if the user's UserData needs the internet, but the members would have no access to it.
+def _check_new_user_data_has_internet_access(request: Event) -> None:
+    """Raise Refused if a new ``BaseUserData`` needs the internet, but the members would have no access to it.
 
     That is the case in a public subnet, which means one that assigns public addresses at launch, because members
-    get no public address by default. ``dependency`` names the part of
-    BaseUserData that needs the internet, and is empty if nothing does.
+    get no public address by default. ``Settings`` decides which document is new, and names none in a rollback or a
+    recovery. An update skips the check if AWS does not answer.
     """
+    properties = request["ResourceProperties"]
+    checked_before = request.get("OldResourceProperties", {}).get("NewUserData")
+    if not properties.get("NewUserData") or properties["NewUserData"] == checked_before:
+        return
+    if not properties["Internet"]:
+        return
+
+    is_update = request["RequestType"] == "Update"
     interfaces = NetworkInterfaces()
-    if dependency and any(
-        retry_while_refused(partial(interfaces.has_public_ip_on_launch, subnet)) for subnet in subnets
-    ):
-        raise Refused(
-            f"BaseUserData needs the internet ({dependency}), and the members have no public address",
-            "set PublicAddresses=on, or set SubnetIds to private subnets with a NAT gateway."
-            " If the members need no internet access, set PublicAddresses=off",
+    try:
+        has_public_subnet = any(
+            retry_while_refused(partial(interfaces.has_public_ip_on_launch, subnet.strip()))
+            for subnet in properties["SubnetIds"]
         )
+        if not has_public_subnet:
+            return
+        if is_update and Stacks().describe(request["StackId"]).status in ROLLBACK_STATUSES:
+            return
+    except Refused as reason:
+        if not is_update:
+            raise
+        logger.warning("cannot check whether the members have internet access: %s", reason)
+        return
+
+    raise Refused(
+        f"BaseUserData needs the internet ({properties['Internet']}), and the members have no public address",
+        "set PublicAddresses=on, or set SubnetIds to private subnets with a NAT gateway."
+        " If the members need no internet access, set PublicAddresses=off",
+    )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import logging
 import re
 from dataclasses import replace
@@ -10,7 +11,8 @@ from dataclasses import replace
 from etcd_resize.cloudformation.member_spec import (
     build_member_spec,
 )
-from etcd_resize.cloudformation.stored_settings import parse_stored_settings
+from etcd_resize.cloudformation.properties import Settings
+from etcd_resize.cloudformation.stored_settings import parse_setting, parse_stored_settings
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import (
     ManagedStack,
@@ -19,9 +21,12 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, userdata
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.records import (
+    State,
     StoredSettings,
 )
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.planning.changes import is_recovery_pending
+from etcd_resize.resources.settings.parameter_checks import is_new_cluster
 from etcd_resize.resources.settings.permissions import retry_until_permitted
 
 logger = logging.getLogger(__name__)
@@ -68,26 +73,59 @@ _PACKAGE_INSTALL_PATTERN = (
     rb"|(?:apt|apt-get|dnf|yum)\s+(?:-\S+\s+)*(?:install|update)\b"
 )
 _URL_HOST_PATTERN = rb"https?://(?:[A-Za-z0-9-]+\.)+[A-Za-z][A-Za-z0-9-]*"
-_INTERNET_ACCESS_PATTERN = re.compile(
-    rb"^(?!\s*#)(?:.*[^\w-])?(%b|%b)" % (_PACKAGE_INSTALL_PATTERN, _URL_HOST_PATTERN), re.MULTILINE
-)
-"""Matches a line that is not a comment, and that installs packages or contains the URL of a host."""
+_INTERNET_ACCESS_PATTERN = re.compile(rb"(?<![\w-])(?:%b|%b)" % (_PACKAGE_INSTALL_PATTERN, _URL_HOST_PATTERN))
+"""Matches an instruction that installs packages, or the URL of a host."""
+_COMMENT_PATTERN = re.compile(rb"^[ \t]*#.*", re.MULTILINE)
 _DESCRIPTION_PATTERN = re.compile(rb"(?:\b|(?<=\\n))(?:Documentation=|Description=|final_message:)[^\n\\\"]*")
 """Matches descriptive text, whose URLs are never fetched. In JSON, the line ends at a backslash."""
-_VPC_HOST_PATTERN = re.compile(r"\.(?:internal|local)$|//(?:[\w-]+\.)*s3[.-][\w.-]*amazonaws\.com")
-"""Matches hosts in the VPC, and S3, which has an endpoint in the VPC."""
+_VPC_HOST_PATTERN = re.compile(r"\.(?:internal|local)$")
+_S3_HOST_PATTERN = re.compile(r"[./]s3(?:[.-][\w.-]*amazonaws\.com|(?:[.-](?:dualstack|fips|website))*-?$)")
+"""Matches a host of S3. The host ends early if a variable stands for its region."""
+_REGION_PATTERN = re.compile(r"[.-]([a-z]{2}(?:-[a-z]+)+-\d+)\.amazonaws\.com(?:\.cn)?$")
+"""Matches the region in a public host of AWS. The host of an interface endpoint has another ending."""
 
 
-def find_internet_dependency(document: bytes) -> str:
+def find_internet_dependency(document: bytes, region: str) -> str:
     """Return the first thing in the user's UserData that needs internet access, or an empty string.
 
-    That is either the URL of a host outside the VPC, or an instruction that installs packages.
+    That is either the URL of a host outside the VPC, or an instruction that installs packages. ``region`` is the
+    stack's region.
     """
-    matches = (
-        match[1].decode()
-        for match in _INTERNET_ACCESS_PATTERN.finditer(_DESCRIPTION_PATTERN.sub(b"", document))
-    )
-    return next((text for text in matches if not _VPC_HOST_PATTERN.search(text)), "")
+    instructions = _DESCRIPTION_PATTERN.sub(b"", _COMMENT_PATTERN.sub(b"", document))
+    matches = (match.decode() for match in _INTERNET_ACCESS_PATTERN.findall(instructions))
+    return next((text for text in matches if not _may_be_reachable_in_vpc(text.lower(), region)), "")
+
+
+def _may_be_reachable_in_vpc(url: str, region: str) -> bool:
+    """Return whether a host is in the VPC, or may be behind its S3 endpoint, which serves only its own ``region``."""
+    if not _S3_HOST_PATTERN.search(url):
+        return bool(_VPC_HOST_PATTERN.search(url))
+
+    shown_region = _REGION_PATTERN.search(url)
+    return not shown_region or shown_region[1] == region
+
+
+def hash_new_user_data(settings: Settings, previous: StoredSettings | None, state: State) -> str:
+    """Return the checksum of the document that a deployment introduces, so that its downloads are checked.
+
+    The result is empty if the document is unchanged, or if its predecessor is unknown. It is also empty in a recovery,
+    and for a new cluster that restores a snapshot, because a download must not keep the data from coming back.
+    """
+    if is_recovery_pending(state) or (settings.restore_from and is_new_cluster(state)):
+        return ""
+
+    is_new = _changes_user_data(settings, previous) if previous else not state.members
+    return hashlib.sha256(settings.base_user_data).hexdigest() if is_new else ""
+
+
+def _changes_user_data(settings: Settings, previous: StoredSettings) -> bool:
+    """Return whether the document differs from the previous one in more than its encoding or its location.
+
+    Settings that ``etcd-resize repair`` has rebuilt may have only the previous URI, which shows no change.
+    """
+    value = dict(previous.properties).get("BaseUserData", "")
+    document = parse_setting({"BaseUserData": dict(previous.documents).get(value, value)}, "BaseUserData")
+    return isinstance(document, bytes) and document != settings.base_user_data
 
 
 def check_user_data_has_no_new_problems(stack: ManagedStack, spec: MemberSpec, version: str) -> None:
