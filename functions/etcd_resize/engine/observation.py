@@ -139,6 +139,11 @@ class ResizeObserver:
         """Whether no member has responded to the last observation, although the cluster has started."""
         self._diagnosis = LearnerDiagnosis(stack, gateway)
 
+    @property
+    def current_view(self) -> ClusterView | None:
+        """Return the last view, or None if the cluster has not started, or has stopped responding since."""
+        return None if self._is_cluster_silent else self._last_view
+
     def observe(self) -> ObservedState:
         """Observe the cluster, and poll the instances whose members have not joined or are not healthy yet."""
         # This can take seconds, so it precedes the view.
@@ -288,7 +293,7 @@ class ResizeObserver:
 
     def _format_causes(self, statuses: Mapping[Identity, InstanceStatus]) -> str:
         """Describe the causes that these statuses of unhealthy voters show, for use in an error message."""
-        view = None if self._is_cluster_silent else self._last_view
+        view = self.current_view
         members = [collect_evidence(identity, view, statuses, {}, HealthHistory()) for identity in statuses]
         causes = (cause for cause in find_causes(members, None) if cause.kind != "unknown")
         return "".join(f"; on {cause.member}, {cause.text}" for cause in causes)

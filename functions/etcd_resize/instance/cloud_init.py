@@ -59,6 +59,14 @@ _RUN_BEFORE_CLOUD_FINAL = (
 )
 """The user's packages and scripts come last, in cloud-final.service, so systemd starts the stack's units before
 that service. It does so at every boot, so a power cut at any time is harmless."""
+_EARLY_AGENT_DROP_INS = {
+    f"/run/systemd/system/{instance_files.AGENT_UNIT}{suffix}.d/early.conf": join_lines(
+        "[Unit]", "DefaultDependencies=no", "Conflicts=shutdown.target", "Before=shutdown.target"
+    )
+    for suffix in (".socket", "@.service")
+}
+"""These let the agent answer while an early module such as bootcmd hangs, which holds up all ordinary units. They last
+only for the first boot, because a member's agent would report its data as lost before the volumes are mounted."""
 _READ_INSTANCE_ID = f"""\
 instance=${{INSTANCE_ID:-$(cat /var/lib/cloud/data/instance-id)}}
 case $instance in
@@ -101,6 +109,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             "INSTANCE=$instance",
             f"sh {_UPGRADE_HOUR_SCRIPT} {upgrade_hour}",
         ),
+        f"systemctl start --no-block {instance_files.AGENT_UNIT}.socket",
         f"{_RUN_BEFORE_CLOUD_FINAL} systemctl enable --now {' '.join(instance_files.ENABLED_UNITS)}",
     ).encode()
 
@@ -135,6 +144,7 @@ def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
         f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d/99-etcd-resize.conf": _render_etcd_wrapper_drop_in(
             spec, launcher_path
         ),
+        **_EARLY_AGENT_DROP_INS,
         PROFILE_PATH: render_etcdctl_shell_profile(spec),
         _UPGRADE_HOUR_SCRIPT: read_program("upgrade_hour.sh"),
         _SAVE_ERRORS_SCRIPT: read_program("save_boot_errors.sh"),

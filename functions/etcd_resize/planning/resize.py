@@ -9,6 +9,7 @@ from itertools import takewhile
 
 from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
+from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.instance_status import (
     FAILED,
@@ -466,7 +467,13 @@ def _explain_unready_member(observed: ObservedState, desired: DesiredMember) -> 
     """Return why a new member cannot join yet."""
     if answer := observed.get_answer_before_silence(desired):
         return describe_silence(desired.name, answer)
-    return f"{desired.name} {observed.get_instance_status(desired).not_ready_reason}"
+
+    status = observed.get_instance_status(desired)
+    if status.running_program:  # An early script, such as bootcmd, runs before etcd is installed.
+        return (
+            f"{desired.name} is still booting, and cloud-init waits for the program {status.running_program}"
+        )
+    return f"{desired.name} {status.not_ready_reason}"
 
 
 def _choose_remedy_for_unready_members(
@@ -478,7 +485,7 @@ def _choose_remedy_for_unready_members(
 
     silent = [desired for desired in unready if observed.get_instance_status(desired).state == UNREACHABLE]
     if not silent:
-        return "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
+        return _advise_on_unfinished_boot(observed, unready)
 
     if answers := list(filter(None, map(observed.get_answer_before_silence, silent))):
         is_old = target.rollback or target.is_recovering  # These instances stay, so status can examine them.
@@ -491,6 +498,15 @@ def _choose_remedy_for_unready_members(
     elif observed.last_answers:  # Another instance has booted from the same image.
         remedy = "check that the instance runs and reaches S3, and that no network ACL blocks port 2378"
     return join_remedies(advise_on_firewall(observed.firewall), remedy)
+
+
+def _advise_on_unfinished_boot(observed: ObservedState, unready: Sequence[DesiredMember]) -> str:
+    """Return the remedy for instances that answer, but have not finished their boot. More time ends no hang."""
+    stuck = [desired for desired in unready if observed.get_instance_status(desired).running_program]
+    read_log = f"run etcd-resize logs {format_command((stuck or unready)[0].name)} --saved"
+    if stuck:
+        return f"{read_log} to see the command and its output, and correct BaseUserData"
+    return f"increase TimeoutSeconds, or {read_log} to see how far the boot got"
 
 
 def _plan_early_join_commands(

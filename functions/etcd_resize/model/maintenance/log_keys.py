@@ -16,7 +16,7 @@ LOG_FOLDER = "_logs"
 REQUESTED_LOG_FOLDER = f"{LOG_FOLDER}/requested"
 """The folder of the logs that ``etcd-resize logs`` requests. A lifecycle rule in template.yaml expires them."""
 SAVED_LOG_FOLDER = f"{LOG_FOLDER}/saved"
-"""The folder of the logs of unhealthy members that have left. A lifecycle rule in template.yaml expires them."""
+"""The folder of the logs of members that left or failed to join. A lifecycle rule in template.yaml expires them."""
 MAX_LOG_HOURS = 9999
 """The longest period that an agent accepts."""
 

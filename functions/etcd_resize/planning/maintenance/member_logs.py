@@ -1,4 +1,4 @@
-"""Decide whose etcd logs are saved before their instances are deleted."""
+"""Decide whose logs are saved before their instances are deleted."""
 
 from __future__ import annotations
 
@@ -26,3 +26,21 @@ def select_members_whose_log_to_save(
         return not member.health.serving if member else is_first_view
 
     return [candidate for candidate in managed if candidate not in desired and is_unhealthy(candidate)]
+
+
+def select_new_members_that_failed(
+    desired: Iterable[DesiredMember], established: Collection[str], view: ClusterView | None
+) -> list[DesiredMember]:
+    """Return the new members of a failed change that are not known to be healthy voters.
+
+    ``established`` lists the members of the last completed change, which a rollback keeps. ``view`` is None if the
+    cluster has not started, or does not respond.
+    """
+    serving = {
+        host for voter in (view.voters if view else ()) if voter.health.serving for host in voter.hosts
+    }
+    return [
+        member
+        for member in desired
+        if str(member) not in established and member.identity.address not in serving
+    ]

@@ -5,6 +5,7 @@
 # be cheap on a healthy member, because the functions ask every minute.
 . ./lib/common.sh
 . ./lib/boot_errors.sh
+. ./lib/boot_processes.sh
 . ./lib/database.sh
 . ./lib/obstacles.sh
 . ./lib/permissions.sh
@@ -294,6 +295,7 @@ echo "protocol $PROTOCOL_VERSION"
 print_shutdown_before_join
 print_boot_errors
 read_unit_state
+print_running_program
 print_membership
 print_log_evidence
 print_disk_evidence

@@ -1,0 +1,40 @@
+#!/bin/sh
+# Print the end of the boot's output, and the commands that the boot is still running. Usage: boot_log.sh HOURS
+#
+# A member prints nothing if it has booted more than HOURS ago. The output may contain secrets, so it must only be uploaded.
+. ./lib/common.sh
+. ./lib/obstacles.sh
+. ./lib/boot_processes.sh
+
+CLOUD_INIT_OUTPUT_FILE="/var/log/cloud-init-output.log"
+MAX_OUTPUT_LINES=200
+MAX_OUTPUT_BYTES=65536
+MAX_COMMAND_BYTES=1000
+SECONDS_PER_HOUR=3600
+
+# Print the end of the standard input under a title, or nothing if it is empty. Usage: print_section TITLE
+print_section() {
+    tail -c "$MAX_OUTPUT_BYTES" | tail -n "$MAX_OUTPUT_LINES" | awk -v title="$1" 'NR == 1 { print "-- " title " --" } 1'
+}
+
+print_running_commands() {
+    local pid age name command
+    list_cloud_init_processes | while read -r pid age name; do
+        command=$(head -c "$MAX_COMMAND_BYTES" "/proc/$pid/cmdline" | tr '\0\n' '  ')
+        printf 'for %s s: %s\n' "$age" "${command:-$name}"
+    done
+}
+
+if is_member && [ "$(get_uptime_seconds)" -gt $(($1 * SECONDS_PER_HOUR)) ]; then
+    exit 0
+fi
+
+tail -c "$MAX_OUTPUT_BYTES" "$CLOUD_INIT_OUTPUT_FILE" | print_section "The end of cloud-init's output"
+if is_running_user_scripts; then
+    print_running_commands | print_section "The commands that cloud-init is still running"
+fi
+
+is_member && exit 0
+grep -s '^failed: ' "$STATE_FILE" | print_section "The installation of etcd"
+systemctl list-jobs --no-legend --no-pager | grep '^ *[0-9]' | print_section "The jobs that systemd has not finished"
+journalctl -qb -o cat -n "$MAX_OUTPUT_LINES" -u '*cloudinit*' | print_section "The end of coreos-cloudinit's output"
