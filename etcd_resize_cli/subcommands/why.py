@@ -27,6 +27,7 @@ from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_parameters
 from etcd_resize_cli.diagnosis.checks.stack_status import FINDINGS_BY_WAY_OUT
 from etcd_resize_cli.diagnosis.leftovers import list_leftovers_of_deleted_cluster
+from etcd_resize_cli.diagnosis.output.member_logs import describe_logs_of_failure
 from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual.topics import format_reading_hints
@@ -57,10 +58,12 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         failure_report.explain_failures(account, failures, stack.status, kind=stack.kind)
         or "Nothing has failed."
     )
-    if diagnosis := failure_report.explain_cancelled_update(account, stack, failures):
-        report += f"\n{diagnosis}"
-    if way_out := _describe_way_out(account, stack):
-        report += f"\n{way_out}"
+    details = (
+        failure_report.explain_cancelled_update(account, stack, failures),
+        describe_logs_of_failure(account, stack, failures),
+        _describe_way_out(account, stack),
+    )
+    report = "\n".join([report, *filter(None, details)])
     if failures and stack.kind in {StackKind.PARENT, StackKind.OWN_TEMPLATE}:
         report += f"\n\nNote that {describe_foreign_stack(stack)}"
     # CloudFormation can reject the update of such a stack before any function runs, and even without an event.

@@ -1,4 +1,4 @@
-"""Test the upload of members' etcd logs, on request and before a replacement."""
+"""Test the upload of members' logs, on request, before a replacement, and after a failed join."""
 
 from __future__ import annotations
 
@@ -9,12 +9,20 @@ from typing import Any
 import pytest
 
 from etcd_resize.engine.services import run_in_thread
-from etcd_resize.errors import EtcdResizeError, Refused, Retryable
+from etcd_resize.engine.stack import Lock
+from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Retryable, Unfinished
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.maintenance import member_logs
 from etcd_resize.model.identity import Identity
-from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
+from etcd_resize.model.instance_status import (
+    FAILED,
+    INSTALLING,
+    READY,
+    RUNNING_SCRIPTS_MESSAGE,
+    UNKNOWN,
+    InstanceStatus,
+)
 from etcd_resize.model.maintenance import log_keys
 from etcd_resize_cli.release_files import load_template
 from tests.support.fakes.stacks.stack import FakeStack
@@ -121,6 +129,86 @@ def test_replacement_finishes_while_the_upload_hangs(monkeypatch: pytest.MonkeyP
         world.resize(3, Replace2="green")
         assert started.wait(10)
         assert [world.etcd.is_serving(member) for member in world.etcd.members] == [True] * 3
+    finally:
+        released.set()
+
+
+HANGING = InstanceStatus(INSTALLING, last_message=RUNNING_SCRIPTS_MESSAGE, running_program="systemctl")
+
+
+class StuckStack(FakeStack):
+    """A stack in which the instance of etcd-2 always has the same status."""
+
+    stuck_status = HANGING
+
+    def _build_status(self, identity: Identity) -> InstanceStatus:
+        return self.stuck_status if identity.name == "etcd-2" else super()._build_status(identity)
+
+
+@pytest.mark.parametrize(
+    "status", [HANGING, InstanceStatus(FAILED, last_message="404"), InstanceStatus(UNKNOWN)]
+)
+def test_log_of_a_new_instance_that_does_not_join_is_saved(
+    uploads: list[tuple[str, str, int]], status: InstanceStatus
+) -> None:
+    world = StuckStack()
+    world.resize(1)
+    world.stuck_status = status
+
+    assert world.deploy(2).reason
+
+    ((_, url, _),) = uploads
+    assert url.startswith("https://bucket/_logs/saved/etcd/etcd-2/")
+
+
+def test_logs_are_saved_when_a_creation_fails(uploads: list[tuple[str, str, int]]) -> None:
+    with pytest.raises(Refused, match="systemctl"):
+        StuckStack().create_cluster(2)
+    assert [name for name, _, _ in uploads] == ["etcd-1", "etcd-2"]
+
+
+def test_log_is_saved_after_a_cancellation_but_not_between_attempts(
+    uploads: list[tuple[str, str, int]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lose_lock(_: object) -> None:
+        raise Overtaken("a later event has taken over the lock")
+
+    world = StuckStack()
+    world.resize(1)
+    members = [*world.member_entries, world.launch_member("etcd-2")]
+
+    with pytest.raises(Unfinished):
+        world.send_cluster_event(members, "growth", budget=60)
+    assert uploads == []
+
+    monkeypatch.setattr(Lock, "check_held", lose_lock)
+    with pytest.raises(Overtaken):
+        world.send_cluster_event(members, "growth")
+    assert [name for name, _, _ in uploads] == ["etcd-2"]
+
+
+@pytest.mark.parametrize("program", ["systemctl", ""])
+def test_longer_timeout_is_advised_only_if_no_program_is_known_to_hang(program: str) -> None:
+    world = StuckStack()
+    world.resize(1)
+    world.stuck_status = replace(HANGING, running_program=program)
+
+    reason = world.deploy(2).reason
+
+    assert "etcd-resize logs etcd-2 --saved" in reason
+    assert ("systemctl" in reason, "TimeoutSeconds" in reason) == (bool(program), not program)
+
+
+def test_failure_keeps_its_reason_while_the_upload_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, released = StuckStack(), threading.Event()
+    world.resize(1)
+    services = replace(world.create_services(), run_in_background=run_in_thread)
+    monkeypatch.setattr(world, "create_services", lambda: services)
+    monkeypatch.setattr(ProxyClient, "upload_log", lambda *_: released.wait())
+    monkeypatch.setattr(member_logs, "FAILURE_GRACE_SECONDS", 0.0)
+
+    try:
+        assert "waits for the program systemctl" in world.deploy(2).reason
     finally:
         released.set()
 

@@ -12,6 +12,7 @@ import shutil
 import pytest
 
 from etcd_resize.errors import Retryable
+from etcd_resize.instance.agent_status import parse_status
 from etcd_resize.model.instance_status import UNKNOWN
 from tests.support.fakes.instance import BUCKET_URL, IDENTITY, FakeInstance, fetch_status
 from tests.support.fakes.services.in_process_proxy import create_proxy_client
@@ -128,6 +129,39 @@ def test_unreadable_data_is_unknown_and_not_lost(instance: FakeInstance) -> None
     status = fetch_status()
     assert (status.state, status.data_lost) == (UNKNOWN, False)
     assert status.last_message.startswith(f"cannot read {instance.data}: ")
+
+
+@pytest.mark.parametrize(
+    ("value", "name"), [("apt-get", "apt-get"), ("curl -u me:secret", ""), ("$(id)", "")]
+)
+def test_only_the_name_of_a_running_program_is_accepted(value: str, name: str) -> None:
+    assert parse_status(f"running scripts\nrunning-program {value}\nend\n").running_program == name
+
+
+@pytest.mark.parametrize(
+    ("is_member", "hours", "has_boot"), [(False, 1, True), (True, 1, False), (True, 3, True)]
+)
+def test_log_begins_with_the_boot_unless_a_member_has_booted_before_the_period(
+    instance: FakeInstance, hours: int, *, is_member: bool, has_boot: bool
+) -> None:
+    output = instance.folder / "var/log/cloud-init-output.log"
+    output.parent.mkdir(parents=True)
+    output.write_text("first words\n" + "-\n" * 1000 + "yum: not found")
+    instance.run("touch", "--date=2 hours ago", str(output))
+    if is_member:
+        (instance.folder / "join").touch()
+
+    create_proxy_client().upload_log(IDENTITY, LOG_URL, hours, None)
+
+    lines = gzip.decompress((instance.folder.parent / "uploaded").read_bytes()).decode().splitlines()
+    assert ("yum: not found" in lines, "first words" in lines) == (has_boot, False)
+    assert lines[-1].endswith("member count is unequal")
+
+
+def test_log_is_uploaded_while_systemctl_hangs(instance: FakeInstance) -> None:
+    instance.stub_command("systemctl", "sleep 100")
+    create_proxy_client().upload_log(IDENTITY, LOG_URL, 1, None)
+    assert b"member count" in gzip.decompress((instance.folder.parent / "uploaded").read_bytes())
 
 
 def test_log_upload_keeps_the_newest_whole_lines(instance: FakeInstance) -> None:

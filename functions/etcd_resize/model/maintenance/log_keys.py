@@ -21,7 +21,9 @@ MAX_LOG_HOURS = 9999
 """The longest period that an agent accepts."""
 
 _TIME_FORMAT = "%Y%m%dT%H%M%SZ"
-_FILE_NAME_PATTERN = re.compile(r"/(?P<time>\d{8}T\d{6}Z)-(?P<instance>i-[0-9a-f]+)-\w+\.log\.gz\Z")
+_FILE_NAME_PATTERN = re.compile(
+    r"/(?P<member>[^/]+)/(?P<time>\d{8}T\d{6}Z)-(?P<instance>i-[0-9a-f]+)-\w+\.log\.gz\Z"
+)
 
 
 @dataclass(frozen=True)
@@ -29,6 +31,7 @@ class StoredLog:
     """An etcd log in the stack's bucket."""
 
     key: str
+    member: str
     instance: str
     uploaded_at: datetime
 
@@ -49,6 +52,6 @@ def parse_log_key(key: str) -> StoredLog | None:
     if not (match := _FILE_NAME_PATTERN.search(key)):
         return None
     try:
-        return StoredLog(key, match["instance"], datetime.fromisoformat(match["time"]))
+        return StoredLog(key, match["member"], match["instance"], datetime.fromisoformat(match["time"]))
     except ValueError:
         return None

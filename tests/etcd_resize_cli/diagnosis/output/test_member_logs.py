@@ -12,6 +12,8 @@ from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.maintenance import log_keys
 from etcd_resize_cli.__main__ import build_parser, main
 from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED, build_error
+from tests.support.account.services.stacks import ResourceRecord, StackRecord
 
 NOW = datetime.fromtimestamp(FakeAccount().clock.now, UTC)
 
@@ -141,3 +143,55 @@ def test_damaged_log_is_reported(logs: MemberLogs, data: bytes, capsys: pytest.C
     logs.objects["current"] = data
     assert main(["logs", "etcd-2"]) == 1
     assert "the log s3://bucket/current is damaged" in capsys.readouterr().err
+
+
+def add_failed_creation(account: FakeAccount, *, has_bucket: bool = True) -> StackRecord:
+    """Add a stack whose creation has rolled back. It has no outputs, and only its events name the bucket."""
+    stack = account.cloudformation.add_stack(parameters={"ClusterSize": "2"})
+    stack.set_status("CREATE_IN_PROGRESS")
+    stack.add_event("Cluster", ResourceRecord("Custom::EtcdCluster", "cluster", "CREATE_FAILED", "it hangs"))
+    stack.set_status("ROLLBACK_IN_PROGRESS")
+    if has_bucket:
+        stack.add_event("Snapshots", ResourceRecord("AWS::S3::Bucket", "bucket", "DELETE_SKIPPED"))
+    stack.set_status("ROLLBACK_COMPLETE")
+    return stack
+
+
+@pytest.mark.parametrize("status", ["ROLLBACK_COMPLETE", "DELETE_IN_PROGRESS", "DELETE_COMPLETE"])
+def test_saved_log_outlives_a_failed_creation(account: FakeAccount, status: str) -> None:
+    add_failed_creation(account).set_status(status)
+    MemberLogs(account.s3.store.objects).add_saved_log(b"yum: \x1b[2Jnot found\n", 0)
+
+    terminal = account.run("etcd-resize logs etcd-2 --saved")
+
+    assert (terminal.exit_status, terminal.stdout) == (0, "yum: \\x1b[2Jnot found\n")
+
+
+def test_creation_that_failed_before_its_bucket_has_no_saved_log(account: FakeAccount) -> None:
+    add_failed_creation(account, has_bucket=False)
+    assert "there is no saved log of etcd-2" in account.run("etcd-resize logs etcd-2 --saved").stderr
+
+
+def test_deleted_bucket_is_named(account: FakeAccount) -> None:
+    add_failed_creation(account)
+    account.responses["list_objects_v2"] = build_error("NoSuchBucket", "no such bucket")
+    assert "the bucket bucket has been deleted" in account.run("etcd-resize logs etcd-2 --saved").stderr
+
+
+@pytest.mark.parametrize(("minutes_ago", "is_named"), [(0, True), (60, False)])
+def test_why_names_only_the_logs_of_the_failure(
+    account: FakeAccount, minutes_ago: int, *, is_named: bool
+) -> None:
+    add_failed_creation(account)
+    MemberLogs(account.s3.store.objects).add_saved_log(b"yum: not found\n", minutes_ago)
+    assert ("etcd-resize logs etcd-2 --saved" in account.run("etcd-resize why").stdout) == is_named
+
+
+def test_why_works_without_access_to_the_logs(account: FakeAccount) -> None:
+    add_failed_creation(account)
+    account.responses["list_objects_v2"] = ACCESS_DENIED
+
+    terminal = account.run("etcd-resize why")
+
+    assert terminal.exit_status == 0
+    assert "it hangs" in terminal.stdout

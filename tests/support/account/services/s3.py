@@ -120,5 +120,5 @@ class S3Service:
                 "ETag": self.store.compute_etag(location),
             }
             for location in sorted({*self.store.objects, *self.list_placeholders()})
-            if location.startswith(folder + request["Prefix"])
+            if location.startswith(folder + request.get("Prefix", ""))
         ]

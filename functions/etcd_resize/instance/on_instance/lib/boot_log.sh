@@ -1,7 +1,7 @@
 #!/bin/sh
 # Print the end of the boot's output, and the commands that the boot is still running. Usage: boot_log.sh HOURS
 #
-# A member prints nothing if it has booted more than HOURS ago. The output may contain secrets, so it must only be uploaded.
+# A member prints nothing if cloud-init last ran more than HOURS ago. The output may contain secrets.
 . ./lib/common.sh
 . ./lib/obstacles.sh
 . ./lib/boot_processes.sh
@@ -10,7 +10,7 @@ CLOUD_INIT_OUTPUT_FILE="/var/log/cloud-init-output.log"
 MAX_OUTPUT_LINES=200
 MAX_OUTPUT_BYTES=65536
 MAX_COMMAND_BYTES=1000
-SECONDS_PER_HOUR=3600
+MINUTES_PER_HOUR=60
 
 # Print the end of the standard input under a title, or nothing if it is empty. Usage: print_section TITLE
 print_section() {
@@ -25,7 +25,7 @@ print_running_commands() {
     done
 }
 
-if is_member && [ "$(get_uptime_seconds)" -gt $(($1 * SECONDS_PER_HOUR)) ]; then
+if is_member && [ -z "$(find "$CLOUD_INIT_OUTPUT_FILE" -mmin "-$(($1 * MINUTES_PER_HOUR))")" ]; then
     exit 0
 fi
 
@@ -36,5 +36,6 @@ fi
 
 is_member && exit 0
 grep -s '^failed: ' "$STATE_FILE" | print_section "The installation of etcd"
-systemctl list-jobs --no-legend --no-pager | grep '^ *[0-9]' | print_section "The jobs that systemd has not finished"
+systemctl list-jobs --no-legend --no-pager | grep -E '[.](service|mount|device) ' |
+    print_section "The jobs that systemd has not finished"
 journalctl -qb -o cat -n "$MAX_OUTPUT_LINES" -u '*cloudinit*' | print_section "The end of coreos-cloudinit's output"
