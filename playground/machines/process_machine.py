@@ -380,6 +380,9 @@ class ProcessMachine(SupervisedMachine):
             if "etcd-prepare.service" in operands:
                 self._start_thread(self._simulate_etcd_installation)
             return 0, ""
+        # The boot takes no time, so no job is pending, and the agent's socket starts when it is enabled.
+        if verb == "list-jobs" or (verb, operands) == ("start", ["etcd-talk.socket"]):
+            return 0, ""
         if verb == "kill":  # --signal=KILL
             machines.send_signal(self._get_machine_state(), signal.SIGKILL)
             return 0, ""

@@ -390,7 +390,10 @@ def _plan_refusal_if_new_user_data_failed(
 
     if not errors_by_member:
         return ()
-    return (Refuse(describe_boot_errors(errors_by_member), FAILED_USER_DATA_REMEDY),)
+
+    read_log = _format_saved_log_command(next(iter(errors_by_member)))
+    remedy = f"run {read_log} to see the output, and {FAILED_USER_DATA_REMEDY}"
+    return (Refuse(describe_boot_errors(errors_by_member), remedy),)
 
 
 def _collect_running_user_data_hashes(target: DesiredState, view: ClusterView | None) -> set[str]:
@@ -503,10 +506,15 @@ def _choose_remedy_for_unready_members(
 def _advise_on_unfinished_boot(observed: ObservedState, unready: Sequence[DesiredMember]) -> str:
     """Return the remedy for instances that answer, but have not finished their boot. More time ends no hang."""
     stuck = [desired for desired in unready if observed.get_instance_status(desired).running_program]
-    read_log = f"run etcd-resize logs {format_command((stuck or unready)[0].name)} --saved"
+    read_log = _format_saved_log_command((stuck or unready)[0].name)
     if stuck:
-        return f"{read_log} to see the command and its output, and correct BaseUserData"
-    return f"increase TimeoutSeconds, or {read_log} to see how far the boot got"
+        return f"run {read_log} to see the command and its output, and correct BaseUserData"
+    return f"increase TimeoutSeconds, or run {read_log} to see how far the boot got"
+
+
+def _format_saved_log_command(member: str) -> str:
+    """Return the command that prints the log which a new instance saves if it does not join."""
+    return format_command("etcd-resize", "logs", member, "--saved")
 
 
 def _plan_early_join_commands(

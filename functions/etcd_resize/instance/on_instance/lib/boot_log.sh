@@ -38,4 +38,6 @@ is_member && exit 0
 grep -s '^failed: ' "$STATE_FILE" | print_section "The installation of etcd"
 systemctl list-jobs --no-legend --no-pager | grep -E '[.](service|mount|device) ' |
     print_section "The jobs that systemd has not finished"
-journalctl -qb -o cat -n "$MAX_OUTPUT_LINES" -u '*cloudinit*' | print_section "The end of coreos-cloudinit's output"
+if command -v coreos-cloudinit >/dev/null; then
+    journalctl -qbo cat -n "$MAX_OUTPUT_LINES" -u '*cloudinit*' | print_section "The end of coreos-cloudinit's output"
+fi
