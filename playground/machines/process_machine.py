@@ -373,15 +373,14 @@ class ProcessMachine(SupervisedMachine):
             )
         if verb == "is-active":
             return 0 if state.active_state == "active" else 3, f"{state.active_state}\n"
-        if verb in {"daemon-reload", "enable", "add-wants"}:
+        # The boot takes no time, so no job is pending, and the agent need not start before it is enabled.
+        is_early_start = (verb, operands) == ("start", ["etcd-talk.socket"])
+        if verb in {"daemon-reload", "enable", "add-wants", "list-jobs"} or is_early_start:
             self._unit = Unit.read(self._root, self._unit_name)
-            if "etcd-talk.socket" in operands:
+            if "etcd-talk.socket" in operands and not is_early_start:
                 self._start_agent_listener()
             if "etcd-prepare.service" in operands:
                 self._start_thread(self._simulate_etcd_installation)
-            return 0, ""
-        # The boot takes no time, so no job is pending, and the agent's socket starts when it is enabled.
-        if verb == "list-jobs" or (verb, operands) == ("start", ["etcd-talk.socket"]):
             return 0, ""
         if verb == "kill":  # --signal=KILL
             machines.send_signal(self._get_machine_state(), signal.SIGKILL)
