@@ -195,3 +195,15 @@ def test_why_works_without_access_to_the_logs(account: FakeAccount) -> None:
 
     assert terminal.exit_status == 0
     assert "it hangs" in terminal.stdout
+
+
+def test_id_selects_the_log_of_a_stack_that_was_created_again(account: FakeAccount) -> None:
+    failed = add_failed_creation(account)
+    failed.set_status("DELETE_COMPLETE")
+    account.cloudformation.add_stack(outputs={"SnapshotsBucket": "new-bucket"})
+    MemberLogs(account.s3.store.objects).add_saved_log(b"yum: not found\n", 0)
+
+    terminal = account.run(f"etcd-resize logs etcd-2 --saved --stack {failed.id}")
+
+    assert terminal.stdout == "yum: not found\n"
+    assert [request["Bucket"] for request in account.list_requests("get_object")] == ["bucket"]
