@@ -23,12 +23,14 @@ save_boot_errors() {
     sync "$BOOT_ERRORS_FILE" .
 }
 
-# Print the status line for the errors of all boots that count, if there are any.
+# Print the errors of all boots that count, each only once.
+list_boot_errors() {
+    list_recorded_boot_errors | cat "$BOOT_ERRORS_FILE" - 2>/dev/null | awk '!seen[$0]++'
+}
+
+# Print the status line for those errors, if there are any.
 print_boot_errors() {
     local errors
-    errors=$(cat "$BOOT_ERRORS_FILE" 2>/dev/null; list_recorded_boot_errors)
-    [ -n "$errors" ] || return 0
-
-    errors=$(printf '%s\n' "$errors" | awk '!seen[$0]++' | head -n "$MAX_BOOT_ERRORS" | tr '\n' ' ')
-    echo "boot-errors ${errors% }"
+    errors=$(list_boot_errors | head -n "$MAX_BOOT_ERRORS" | tr '\n' ' ')
+    [ -z "$errors" ] || echo "boot-errors ${errors% }"
 }
