@@ -10,7 +10,7 @@ from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Problem, Refused, Retryable, Unreached
 from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.instance.firewalls import find_firewall
-from etcd_resize.model.aws.console import shows_denied_download
+from etcd_resize.model.aws.console import find_failure_line, shows_denied_download
 from etcd_resize.model.aws.denials import build_denial
 from etcd_resize.model.health.history import HealthHistory
 from etcd_resize.model.identity import DesiredMember, Identity
@@ -312,4 +312,7 @@ class ResizeObserver:
         is no such line.
         """
         line = self._services.instances.read_console_line(silent.instance)
+        # Any other line may be the output of the user's script, which must not appear in the stack's events.
+        if self._stack.settings.base_user_data:
+            line = find_failure_line(line)
         return f"; the console of {silent.name} shows: {line}" if line else ""

@@ -62,10 +62,7 @@ def test_each_document_alone_has_the_same_outcome(release: str, net: Network, tm
         for name, text in documents.items()
     }
     outcome = boot_outcomes.collect_boot_outcomes(encoded, tmp_path, net, release)
-    assert (
-        "waits for etcd (etcdctl endpoint health), which starts when the scripts have ended"
-        in outcome.pop("waits")[0]
-    )
+    assert "waits for etcd (etcdctl), which starts when the scripts have ended" in outcome.pop("waits")[0]
     reasons = {name: reason for name, (_, reason) in REJECTED_DOCUMENTS.items()}
     expected = dict.fromkeys(ACCEPTED_DOCUMENTS, HEALTHY) | reasons
     assert {

@@ -104,6 +104,23 @@ def test_error_outlasts_an_incomplete_answer_and_the_silence(world: SilencedStac
     assert "choose an InstanceType that has more memory" in reason
 
 
+@pytest.mark.parametrize(
+    ("line", "document", "is_quoted"),
+    [
+        ("cloud-init[512]: + login --password secret", UFW_DOCUMENT, False),
+        ("Kernel panic - not syncing", UFW_DOCUMENT, True),
+        ("[FAILED] no route", "", True),
+    ],
+)
+def test_reason_quotes_no_output_of_a_script_from_the_console(
+    world: SilencedStack, monkeypatch: pytest.MonkeyPatch, line: str, document: str, *, is_quoted: bool
+) -> None:
+    monkeypatch.setattr(world.instances, "read_console_line", lambda _: line)
+    world.fall_silent_after()
+
+    assert (line in world.deploy(2, BaseUserData=document).reason) == is_quoted
+
+
 def test_denied_download_of_a_script_is_not_blamed_on_the_role(
     world: SilencedStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:

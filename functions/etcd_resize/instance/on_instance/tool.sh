@@ -9,11 +9,12 @@ if [ "$name" != etcdctl ] || [ -e /etc/etcd-resize/join ]; then
 fi
 
 # The member starts only after the user's scripts. Failed calls are recorded, so that the agent can report a script
-# that waits for the member in vain. A call with its own endpoints is for another cluster.
+# that waits for the member in vain. A call with its own endpoints is for another cluster. The arguments are left out,
+# because they may be secret, and the report is in the stack's events.
 "$program" "$@"
 status=$?
 case "$status $* $ETCDCTL_ENDPOINTS" in
     0* | *--endpoints*) ;;
-    *) echo "$(date +%s%N) etcdctl $*" >>/etc/etcd-resize/asked ;;
+    *) echo "$(date +%s%N) etcdctl" >>/etc/etcd-resize/asked ;;
 esac 2>/dev/null
 exit "$status"
