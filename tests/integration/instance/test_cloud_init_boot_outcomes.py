@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -9,6 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize.instance.agent import AgentClient, build_join_command
+from etcd_resize.model.instance_status import READY, InstanceStatus
+from etcd_resize.planning.health.causes import explain_missing_contact
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines.network import Network
 from tests.support.machines import boot_outcomes
 from tests.support.machines.boot_outcomes import ENCODED_KEY, HEALTHY, TIMEOUT_SECONDS, SingleMemberInstance
@@ -116,3 +121,27 @@ def test_instance_joins_although_all_services_have_a_strict_umask(
         assert instance.boot_and_reboot() == (HEALTHY, HEALTHY)
     finally:
         instance.machine.kill_and_detach_from_network()
+
+
+def test_reason_names_the_file_that_etcd_cannot_read(net: Network, tmp_path: Path) -> None:
+    instance = SingleMemberInstance(tmp_path / "machine", b"#!/bin/sh\nchmod 700 /etc/etcd-resize\n", net)
+    command = build_join_command(f"{instance.identity.name}={instance.identity.peer_url}", "existing")
+    try:
+        instance.machine.start()
+        wait_for_status(instance, lambda status: status.state == READY, "the instance is ready")
+        AgentClient().send_command(instance.identity, command)
+        wait_for_status(instance, lambda status: bool(status.restarts), "etcd has exited")
+        cause = explain_missing_contact(instance.identity.name, instance.status)
+    finally:
+        instance.machine.kill_and_detach_from_network()
+
+    assert re.search(r"cannot start its etcd: .*/etc/etcd-resize/settings", cause.text), cause
+    assert "let the user etcd access" in cause.remedy, cause
+
+
+def wait_for_status(
+    instance: SingleMemberInstance, condition: Callable[[InstanceStatus], bool], description: str
+) -> None:
+    wait_until(
+        lambda: condition(instance.status), description, TIMEOUT_SECONDS, interval=SLOW_POLL_INTERVAL_SECONDS
+    )
