@@ -77,13 +77,7 @@ def find_snapshot_and_build_new_stack_parameters(
         raise CommandError(f"cannot read the bucket {bucket}: {format_aws_error(error)}") from error
 
     if lost_parameters is None:
-        denial = f"you may not read the parameters of the stack that made the copy, in s3://{bucket}/{parameters_key}"
-        if requested.get("ExistingTlsBucketKey") != "":
-            raise CommandError(
-                f"{denial}. To restore only the data, without those parameters and without that stack's CA, add"
-                " ExistingTlsBucketKey= and the parameters that the new stack needs"
-            )
-        echo(f"Warning: {denial}, so the new stack does not inherit them.")
+        _require_restore_of_data_only(f"s3://{bucket}/{parameters_key}", requested, echo)
         lost_parameters = {}
 
     cluster = lost_parameters.get("ClusterName", "")
@@ -119,6 +113,20 @@ def find_snapshot_and_build_new_stack_parameters(
         *(f"{name}={value}" for name, value in new_parameters.items() if name not in requested),
         *assignments,
     ]
+
+
+def _require_restore_of_data_only(
+    parameters_uri: str, requested: Mapping[str, str], echo: Callable[[str], None]
+) -> None:
+    """Raise CommandError unless the user has chosen to do without a copy's unreadable parameters and CA."""
+    denial = f"you may not read the parameters of the stack that made the copy, in {parameters_uri}"
+    if requested.get("ExistingTlsBucketKey") != "":
+        raise CommandError(
+            f"{denial}. To restore only the data, without those parameters and without that stack's CA, add"
+            " ExistingTlsBucketKey= and the parameters that the new stack needs"
+        )
+
+    echo(f"Warning: {denial}, so the new stack does not inherit them.")
 
 
 def _read_lost_parameters(s3: Any, bucket: str, key: str) -> dict[str, Any] | None:
