@@ -26,6 +26,11 @@ write_files: [{path: /etc/agent.conf, owner: no-such-user, content: secret}]
 runcmd: [install-agent --token secret]
 power_state: {mode: reboot, delay: now}
 """
+INTERRUPTED_CONFIG = b"""\
+#cloud-config
+write_files: [{path: /etc/agent.conf, owner: no-such-user, defer: true}]
+runcmd: [reboot, sleep 100]
+"""
 HARMLESS_CONFIG = b"""\
 #cloud-config
 no_such_key: causes a warning
@@ -70,6 +75,17 @@ def test_errors_of_the_first_boot_outlast_power_state_and_the_join(
         assert instance.wait_for_outcome() == HEALTHY
         instance.machine.reboot()
         assert wait_for_boot_errors(instance) == expected
+    finally:
+        instance.machine.kill_and_detach_from_network()
+
+
+def test_failed_module_outlasts_a_script_that_reboots(release: str, net: Network, tmp_path: Path) -> None:
+    instance = SingleMemberInstance(tmp_path / "machine", INTERRUPTED_CONFIG, net, release=release)
+
+    try:
+        instance.machine.start()
+        assert instance.wait_for_outcome() == HEALTHY
+        assert wait_for_boot_errors(instance) == ["write-files-deferred"]
     finally:
         instance.machine.kill_and_detach_from_network()
 

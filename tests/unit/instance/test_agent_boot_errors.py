@@ -66,6 +66,23 @@ def test_missing_record_is_no_error(instance: FakeInstance) -> None:
     assert (status.state, status.boot_errors) == (READY, ())
 
 
+def test_failed_module_is_kept_if_a_reboot_has_interrupted_its_stage(instance: FakeInstance) -> None:
+    boot(instance)
+    log = instance.folder / "var/log/cloud-init.log"
+    log.parent.mkdir()
+    messages = (
+        "[WARNING]: Running module of-the-image (<module 'a' from 'a.py'>) failed",
+        "[DEBUG]: Cloud-init v. 25.1.4 running 'init-local' at noon",
+        "[WARNING]: Running module apt-configure (<module 'b' from 'b.py'>) failed",
+        "[WARNING]: Invalid cloud-config provided",
+    )
+    log.write_text("".join(f"2027-01-08 12:00:00,000 - util.py{message}\n" for message in messages))
+
+    boot(instance)
+
+    assert fetch_status().boot_errors == ("apt-configure",)
+
+
 def test_errors_of_all_boots_up_to_the_join_are_kept(instance: FakeInstance) -> None:
     boot(instance, format_script_error("first", "each"))
     boot(instance, format_script_error("each", "second"))
