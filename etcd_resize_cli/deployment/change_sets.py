@@ -52,6 +52,7 @@ from etcd_resize_cli.deployment.checks.template_reuse import require_reusable_te
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.drift import Drift, print_samconfig_note
 from etcd_resize_cli.deployment.earlier_stacks import describe_unrestored_data
+from etcd_resize_cli.deployment.environment_preview import describe_remaining_differences
 from etcd_resize_cli.deployment.messages import change_set_summary, existing_cluster, risks
 from etcd_resize_cli.deployment.messages.failure_report import (
     explain_failures,
@@ -61,7 +62,7 @@ from etcd_resize_cli.deployment.retained_keys import describe_retained_keys
 from etcd_resize_cli.diagnosis.actions import build_protection_action, format_actions
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
-from etcd_resize_cli.stack_parameters import StackParameters
+from etcd_resize_cli.stack_parameters import SECRET_PARAMETERS, StackParameters
 from etcd_resize_cli.terminal.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 from etcd_resize_cli.terminal.output import print_to_stderr
 
@@ -341,17 +342,17 @@ class StackChanger:
         previous = self._drop_default_client_range(failed, previous, requested)
 
         default_values = release_template.get_parameter_defaults()
-        self.echo(
-            f"The first deploy of {self.name} failed, so this one keeps its parameters: "
-            + " ".join(
-                f"{name}={value}" for name, value in previous.items() if value != default_values.get(name)
+        kept = [
+            f"{name} (value hidden)" if name in SECRET_PARAMETERS else f"{name}={value}"
+            for name, value in previous.items()
+            if value != default_values.get(name)
+        ]
+        if kept:
+            restores_data = StackParameters(previous).restore_from not in {"", "off"}
+            advice = ". To begin without data, add RestoreFrom=off" if restores_data else ""
+            self.echo(
+                f"The first deploy of {self.name} failed, so this one keeps its parameters: {' '.join(kept)}{advice}"
             )
-            + (
-                ". To begin without data, add RestoreFrom=off"
-                if StackParameters(previous).restore_from not in {"", "off"}
-                else ""
-            )
-        )
 
         return {**previous, **requested}
 
@@ -439,12 +440,10 @@ class StackChanger:
             client.delete_change_set(ChangeSetName=change_set["Id"])
 
             if stack and is_unchanged:
-                planned = list(self._describe_setting_changes(stack, request)) if self.dry_run else []
-                self.echo(
-                    "\n".join([*planned, "This was a dry run: the stack has not changed."])
-                    if planned
-                    else f"{self.name} needs no update."
-                )
+                if self.dry_run:
+                    self._print_preview_without_changes(stack, requested, request)
+                elif not self._changes_protection(stack):
+                    self.echo(f"{self.name} needs no update.")
                 self._save_in_samconfig(stack, stack, requested, self.tags)
                 self._set_termination_protection(stack)
                 self._print_samconfig_note(stack, drift, template)
@@ -469,7 +468,10 @@ class StackChanger:
                 change_set["Id"],
                 before,
                 requested,
-                list(self._describe_setting_changes(stack, request)),
+                [
+                    *self._describe_setting_changes(stack, request),
+                    *self._describe_remaining_differences(stack, requested, request),
+                ],
                 uploaded="TemplateURL" in template,
             )
             self._save_in_samconfig(pending_stack, changed_stack, requested, tags)
@@ -595,7 +597,7 @@ class StackChanger:
 
         It is set only after a success, because it would prevent the deletion of a stack whose creation has failed.
         """
-        if self.termination_protection in {None, "on" if stack.has_termination_protection else "off"}:
+        if not self._changes_protection(stack):
             return ""
         action = build_protection_action(self.name, enabled=self.termination_protection == "on")
         return (
@@ -603,12 +605,18 @@ class StackChanger:
             f"  {format_actions([action])}"
         )
 
+    def _changes_protection(self, stack: Stack) -> bool:
+        """Return whether the user has asked for another termination protection than the stack has."""
+        return self.termination_protection not in {None, "on" if stack.has_termination_protection else "off"}
+
     def _set_termination_protection(self, stack: Stack) -> None:
         """Set termination protection if the user asked for it. A change set cannot include this setting."""
         if self.termination_protection and not self.dry_run:
             self.account.client("cloudformation").update_termination_protection(
                 StackName=stack.id, EnableTerminationProtection=self.termination_protection == "on"
             )
+            if self._changes_protection(stack):
+                self.echo(f"The termination protection of {self.name} is now {self.termination_protection}.")
 
     def _build_stack_options(self, current_options: Mapping[str, Any]) -> dict[str, object]:
         """Return the ``RoleARN``, ``NotificationARNs`` and ``Tags`` arguments for CreateChangeSet.
@@ -631,6 +639,28 @@ class StackChanger:
             return
         if change := find_release_change(self.account, stack):
             yield f"release, with the code of the functions and their layers: {' → '.join(change)}"
+
+    def _describe_remaining_differences(
+        self, stack: Stack | None, requested: Mapping[str, str], request: Mapping[str, Any]
+    ) -> list[str]:
+        """Return the lines that only the preview of a samconfig environment has. ``stack`` is None for a new stack."""
+        if stack and self._global_options.chooses_environment and "TemplateURL" in request:
+            return describe_remaining_differences(self.account, stack, requested)
+        return []
+
+    def _print_preview_without_changes(
+        self, stack: Stack, requested: Mapping[str, str], request: Mapping[str, Any]
+    ) -> None:
+        """Print the preview of a change set in which CloudFormation has found nothing to change."""
+        setting_changes = list(self._describe_setting_changes(stack, request))
+        for line in setting_changes or [f"{self.name} needs no update."]:
+            self.echo(line)
+
+        for line in self._describe_remaining_differences(stack, requested, request):
+            self.echo(line)
+
+        if setting_changes:
+            self.echo("This was a dry run: the stack has not changed.")
 
     def _fetch_absent_members(self, stack: Stack, requested: Mapping[str, str]) -> list[str]:
         """Return the stack's members that etcd is known not to list, if an update changes any members."""

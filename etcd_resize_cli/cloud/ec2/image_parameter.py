@@ -1,4 +1,4 @@
-"""Detect and recreate the deleted SSM parameter that a stack has as ``ImageId``.
+"""Read the SSM parameter that a stack has as ``ImageId``, and recreate it if it has been deleted.
 
 CloudFormation reads the parameter for every update, also for one that keeps ``ImageId``. Without it, the members work,
 but the cluster cannot be resized, and no member can be replaced.
@@ -68,6 +68,18 @@ def find_deleted_image_parameter(account: Account, stack: Stack) -> DeletedParam
         if account.client("ssm").get_parameters(Names=[name]).get("InvalidParameters"):
             return DeletedParameter(name, stack.resolved_parameters.get(IMAGE_ID, ""))
     return None
+
+
+def fetch_next_image(account: Account, stack: Stack, requested: Mapping[str, str]) -> str:
+    """Return the ID of the image that new members get after an update, or an empty string if it is unknown."""
+    name = (stack.parameters | requested).image_parameter
+    if not name:
+        return ""
+
+    with denials.skip_on_error("check the image"):
+        for parameter in account.client("ssm").get_parameters(Names=[name]).get("Parameters", ()):
+            return str(parameter["Value"])
+    return ""
 
 
 def recreate_parameter(account: Account, parameter: DeletedParameter) -> None:

@@ -15,7 +15,7 @@ from etcd_resize_cli.cloud.cloudformation.snapshot_keys import (
     predict_snapshot_key,
 )
 from etcd_resize_cli.deployment.messages import costs
-from etcd_resize_cli.stack_parameters import StackParameters
+from etcd_resize_cli.stack_parameters import SECRET_PARAMETERS, StackParameters
 from etcd_resize_cli.terminal.formatting import format_size
 
 ResourceChange = Mapping[str, Any]
@@ -63,7 +63,7 @@ def summarize_changes(
 
     for name in sorted(name for name in after if before and before.get(name) != after[name]):
         scope_note = ", for new members only" if name in NEW_MEMBER_ONLY_PARAMETERS else ""
-        yield f"{name}: {before.get(name, 'none') or 'empty'} → {after[name] or 'empty'}{scope_note}"
+        yield f"{name}: {_format_value(before, name)} → {_format_value(after, name)}{scope_note}"
 
     old_key, new_key = (
         {SNAPSHOT_KEY_PARAMETER: "" if key == NO_KEY else key.arn or key.label} for key in keys
@@ -166,6 +166,13 @@ def find_replaced_member_numbers(
     if new.number > old.number:
         replaced |= set(new.members or numbers)
     return sorted(replaced.intersection(numbers))
+
+
+def _format_value(parameters: StackParameters, name: str) -> str:
+    """Return a parameter's value for the preview, unless it can hold a secret."""
+    if parameters.get(name) and name in SECRET_PARAMETERS:
+        return "(value hidden)"
+    return parameters.get(name, "none") or "empty"
 
 
 def _flatten_options(options: Mapping[str, Any]) -> dict[str, str]:

@@ -110,6 +110,13 @@ def list_replaced_members(stack: Stack, requested: Mapping[str, str]) -> list[st
     return list(map(stack.parameters.format_member_name, numbers))
 
 
+def list_kept_members(stack: Stack, requested: Mapping[str, str]) -> list[str]:
+    """Return the names of the members that keep their instance in an update to the ``requested`` parameters."""
+    replaced = list_replaced_members(stack, requested)
+    staying = map(stack.parameters.format_member_name, _list_staying_numbers(stack, requested))
+    return [name for name in staying if name not in replaced]
+
+
 def _list_staying_numbers(stack: Stack, requested: Mapping[str, str]) -> range:
     """Return the numbers of the members that the stack has before and after an update, or none for an invalid size."""
     before = stack.parameters

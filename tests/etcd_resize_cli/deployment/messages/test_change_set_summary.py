@@ -170,3 +170,11 @@ def test_price_is_for_a_database_that_fits_the_quota() -> None:
     line, (before, after) = estimate_change(QuotaBackendBytes=str(256 * 1024**2))
     assert ("database of 1 GB" in default_line, "database of 256 MiB" in line) == (True, True)
     assert before == after == pytest.approx(default_price - 0.75 * 22, abs=1)
+
+
+def test_preview_hides_a_value_that_can_hold_a_secret() -> None:
+    before = CURRENT_PARAMETERS | {"BaseUserData": ""}
+
+    lines = summarize_changes(before, before | {"BaseUserData": "c2VjcmV0"}, [])
+
+    assert "BaseUserData: empty → (value hidden), for new members only" in lines
