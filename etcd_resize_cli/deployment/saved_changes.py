@@ -140,12 +140,20 @@ def save_in_environment(
     parameters of ``NEVER_ADDED_PATTERN`` are only updated. The report names those that are left out.
     """
     try:
-        listed = environment.parse_overrides() if parameters else {}
-        own_names = environment.parse_setting(OVERRIDES_KEY, editing.list_own_parameters) if listed else set()
-        listed_tags = environment.parse_setting(TAGS_KEY, values.parse_tags) if tags else {}
+        with writer.lock_environment(environment) as current:
+            return _save_in_locked_environment(current, parameters, tags)
     except CommandError as error:
         names = _format_names(parameters, tags or {})
         return SaveReport(warnings=(f"Warning: {error}\nCheck that the next sam deploy keeps {names}",))
+
+
+def _save_in_locked_environment(
+    environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str] | None
+) -> SaveReport:
+    """Decide which values to write, and write them. Raise CommandError if the environment cannot be parsed."""
+    listed = environment.parse_overrides() if parameters else {}
+    own_names = environment.parse_setting(OVERRIDES_KEY, editing.list_own_parameters) if listed else set()
+    listed_tags = environment.parse_setting(TAGS_KEY, values.parse_tags) if tags else {}
 
     differing = {name: value for name, value in parameters.items() if listed.get(name) != value}
     omitted = [name for name in differing if not _may_write(name, own_names)]
@@ -180,7 +188,7 @@ def _write_values(
     environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str]
 ) -> SaveReport:
     """Write all values that sam can read back, in one replacement of the file."""
-    edits: list[tuple[str, object]] = []
+    edits: list[tuple[str, list[object]]] = []
     saved_parameters = {}
     saved_tags = {}
 

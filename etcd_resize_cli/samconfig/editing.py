@@ -1,6 +1,7 @@
-"""Set one parameter or tag in the value of ``parameter_overrides`` or ``tags``, in the notation that the value has.
+"""Set one parameter or tag in the value of ``parameter_overrides`` or ``tags``, which becomes a list.
 
 Each edit is parsed again, so it counts only if sam would read the new value, and the same values as before otherwise.
+Included files are never edited, and their values are never copied.
 """
 
 from __future__ import annotations
@@ -14,79 +15,91 @@ from etcd_resize_cli.samconfig.files import resolve_overrides
 
 def list_own_parameters(setting: object) -> set[str]:
     """Return the names in a value of ``parameter_overrides``, without those of the files that it includes."""
-    return set(values.parse_overrides(setting, lambda _path: {}))
+    return set(_parse_own_parameters(setting))
 
 
-def set_parameter(setting: object, name: str, value: str, *, may_add: bool) -> object:
-    """Return a value of ``parameter_overrides`` that sets this parameter.
+def set_parameter(setting: object, name: str, value: str, *, may_add: bool) -> list[object]:
+    """Return a list for ``parameter_overrides`` that sets this parameter.
 
-    Included files are never edited. An added parameter comes last, so that it takes precedence over them. Raise
-    ValueError if sam could not read the parameter back.
+    An added parameter comes last, so that it takes precedence over included files. Raise ValueError if sam could not
+    read the parameter back.
     """
+    new_items = values.format_overrides({name: value})
+    if not new_items:
+        raise ValueError("sam has no notation for the value")
 
-    def propose_settings() -> Iterator[object]:
-        yield _replace_parameter(setting, name, value)
-        if not may_add:
-            return
-
-        if isinstance(setting, Mapping):
-            yield {**setting, name: value}
-            return
-        if isinstance(setting, str) and not setting.startswith(values.FILE_SCHEME):
-            yield values.append_override(setting, name, value)
-        yield _append_items(setting, values.format_overrides({name: value}))
-
-    return _select_setting(propose_settings(), resolve_overrides, resolve_overrides(setting) | {name: value})
+    items = _replace_items(setting, name, new_items[0], _parse_own_parameters, _split_parameters)
+    candidates = [items, [*items, *new_items]] if may_add else [items]
+    return _select_list(candidates, resolve_overrides, resolve_overrides(setting) | {name: value})
 
 
-def set_tag(setting: object, name: str, value: str) -> object:
-    """Return a value of ``tags`` that sets this tag. Raise ValueError if sam could not read it back."""
+def set_tag(setting: object, name: str, value: str) -> list[object]:
+    """Return a list for ``tags`` that sets this tag. Raise ValueError if sam could not read it back."""
+    new_item = values.format_tag(name, value)
 
-    def propose_settings() -> Iterator[object]:
-        notations = values.list_tag_notations(name, value)
-        for notation in notations:
-            yield _replace_tag(setting, name, notation)
-        if isinstance(setting, str):
-            yield from (f"{setting} {notation}".lstrip() for notation in notations)
-        for notation in notations:
-            yield _append_items(setting, [notation])
-
-    return _select_setting(propose_settings(), values.parse_tags, values.parse_tags(setting) | {name: value})
+    items = _replace_items(setting, name, new_item, values.parse_tags, _split_tags)
+    candidates = [items, [*items, new_item]]
+    return _select_list(candidates, values.parse_tags, values.parse_tags(setting) | {name: value})
 
 
-def _select_setting(
-    settings: Iterator[object], parse: Callable[[object], Mapping[str, str]], wanted: Mapping[str, str]
-) -> object:
-    """Return the first of the settings from which sam reads the wanted values."""
-    for setting in settings:
+def _replace_items(
+    setting: object,
+    name: str,
+    new_item: str,
+    parse: Callable[[object], Mapping[str, str]],
+    split: Callable[[object], Iterator[object]],
+) -> list[object]:
+    """Return the setting as a list that has ``new_item`` wherever it sets this name.
+
+    The other items of a list stay as they are written. A string or a table is split into one item for each name.
+    """
+    if not isinstance(setting, list):
+        setting = list(split(setting))
+
+    items: list[object] = []
+    for item in setting:
+        if name in parse(item):
+            items.extend(new_item if name in parse(part) else part for part in split(item))
+        else:
+            items.append(item)
+    return items
+
+
+def _select_list(
+    candidates: list[list[object]], parse: Callable[[object], Mapping[str, str]], wanted: Mapping[str, str]
+) -> list[object]:
+    """Return the first of the lists from which sam reads the wanted values."""
+    for candidate in candidates:
         with suppress(ValueError):
-            if parse(setting) == wanted:
-                return setting
+            if parse(candidate) == wanted:
+                return candidate
     raise ValueError("sam would not read the value back")
 
 
-def _replace_parameter(setting: object, name: str, value: str) -> object:
-    """Return the setting with a new value wherever it lists the parameter."""
+def _parse_own_parameters(setting: object) -> dict[str, str]:
+    return values.parse_overrides(setting, lambda _path: {})
+
+
+def _split_parameters(setting: object) -> Iterator[object]:
+    """Yield one item for each parameter and each included file of a setting, in the order in which sam reads them."""
     if isinstance(setting, list):
-        return [_replace_parameter(item, name, value) for item in setting]
-    if isinstance(setting, Mapping) and name in setting:
-        return {**setting, name: value}
-    if isinstance(setting, str) and not setting.startswith(values.FILE_SCHEME):
-        return values.replace_override(setting, name, value)
-    return setting
+        for item in setting:
+            yield from _split_parameters(item)
+    elif isinstance(setting, str) and setting.startswith(values.FILE_SCHEME):
+        yield setting
+    elif isinstance(setting, Mapping):
+        for name, value in setting.items():
+            if name == values.INCLUDE_KEY:
+                yield from _split_parameters(value)
+            else:
+                # A table can hold a value for which a string has no notation.
+                entry = {name: value}
+                yield from values.format_overrides(_parse_own_parameters(entry)) or [entry]
+    else:
+        yield from values.format_overrides(_parse_own_parameters(setting))
 
 
-def _replace_tag(setting: object, name: str, notation: str) -> object:
-    """Return the setting with ``notation`` wherever it lists the tag."""
-    if isinstance(setting, list):
-        return [_replace_tag(item, name, notation) for item in setting]
-    if isinstance(setting, str):
-        return values.replace_tag(setting, name, notation)
-    return setting
-
-
-def _append_items(setting: object, items: list[str]) -> list[object]:
-    """Return a list of the setting's own items, and of further ones."""
-    if isinstance(setting, list):
-        return [*setting, *items]
-    return [setting, *items] if setting else [*items]
+def _split_tags(setting: object) -> Iterator[object]:
+    """Yield one item for each tag of a setting."""
+    for name, value in values.parse_tags(setting).items():
+        yield values.format_tag(name, value)

@@ -1,24 +1,20 @@
-"""Change a value in the text of a TOML file, and keep its comments, quotes and line ends. This module does no I/O."""
+"""Change a list in the text of a TOML file, and keep the comments and line ends. This module does no I/O."""
 
 from __future__ import annotations
 
-import json
 import re
 import tomllib
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from difflib import SequenceMatcher
 from typing import Any
 
 import tomlkit
-from tomlkit.exceptions import TOMLKitError
-from tomlkit.items import String
+from tomlkit.items import Array, InlineTable, String
 
 from etcd_resize_cli.samconfig.values import UnquotedScalar
 
-_STRING_PATTERN = re.compile(r"""(?P<opening>(?P<quotes>"{3}|'{3})\n?|["'])(?P<body>.*)""", re.DOTALL)
-_ESCAPED_CHARACTER_PATTERN = re.compile(r"(?:\\[ \t]*\n\s*)*+(?:\\u.{4}|\\U.{8}|\\.|[^\\])", re.DOTALL)
-"""One character of a basic string, with the line continuations before it."""
+_ITEM_INDENTATION_PATTERN = re.compile(r"\n([ \t]*)[^\s\]]")
+"""The indentation of a line in a list, unless the line only closes the list."""
 
 
 def parse_document(text: str) -> dict[str, Any]:
@@ -26,29 +22,38 @@ def parse_document(text: str) -> dict[str, Any]:
     return tomllib.loads(text, parse_float=UnquotedScalar)
 
 
-def replace_value(text: str, path: Sequence[str], value: object) -> str:
-    """Return the document with another value at a path of keys. Raise ValueError if anything else would change.
+def replace_value(text: str, path: Sequence[str], items: list[object]) -> str:
+    """Return the document with a list in place of the value at a path of keys. The caller must check the result.
 
-    A list or a table can gain and change items, but cannot lose any.
+    An existing list keeps its comments. It can gain and change items, but cannot lose any. A table with lines of its
+    own is only removed, because a list cannot stand in its place.
     """
     document = tomlkit.parse(text)
     if tomlkit.dumps(document) != text:
         raise ValueError("its layout would not be preserved")
 
-    expected = parse_document(text)
+    *parents, key = path
     table: Any = document
-    expected_table = expected
-    for key in path[:-1]:
-        table = table[key]
-        expected_table = expected_table[key]
+    parsed_table = parse_document(text)
+    for parent in parents:
+        table = table[parent]
+        parsed_table = parsed_table[parent]
 
-    _update_item(table, path[-1], expected_table[path[-1]], value)
-    expected_table[path[-1]] = value
+    if isinstance(table[key], Array):
+        _update_array(table[key], parsed_table[key], items)
+    elif isinstance(table[key], String | InlineTable):
+        table[key] = create_array(items)
+    else:
+        del table[key]
+        return _restore_trailing_comments(text, tomlkit.dumps(document))
+    return tomlkit.dumps(document)
 
-    result = tomlkit.dumps(document)
-    if parse_document(result) != expected:
-        raise ValueError("its layout would not be preserved")
-    return result
+
+def create_array(items: Sequence[object]) -> Array:
+    """Return a TOML list. If there are several items, each has its own line."""
+    array = tomlkit.array()
+    array.extend(items)
+    return array.multiline(len(items) > 1)
 
 
 def restore_line_ends(original: str, edited: str) -> str:
@@ -69,57 +74,48 @@ def restore_line_ends(original: str, edited: str) -> str:
     return "\n".join(lines).removesuffix("\r")
 
 
-def _update_item(container: Any, key: str | int, old: object, new: object) -> None:
-    """Change only those parts of an item that differ between its old and its new value."""
-    if old == new:
-        return
+def _update_array(array: Array, old_items: list[object], new_items: list[object]) -> None:
+    """Change only those items of a list that differ, so that each comment stays beside its item."""
+    added_count = len(new_items) - len(old_items)
 
-    item = container[key]
-    if isinstance(old, list) and isinstance(new, list):
-        for index, old_entry in enumerate(old):
-            _update_item(item, index, old_entry, new[index])
-        item.extend(new[len(old) :])
-    elif isinstance(old, Mapping) and isinstance(new, Mapping):
-        for name, new_entry in new.items():
-            if name in old:
-                _update_item(item, name, old[name], new_entry)
-            else:
-                item[name] = new_entry
-    elif isinstance(item, String) and isinstance(new, str):
-        container[key] = _edit_string(item, new)
+    # The items behind an insertion only move.
+    position = len(old_items)
+    while position and old_items[position - 1] == new_items[position - 1 + added_count]:
+        position -= 1
+
+    for index in range(position):
+        if old_items[index] != new_items[index]:
+            array[index] = new_items[index]
+
+    for index in range(position, position + added_count):
+        _insert_item(array, index, new_items[index])
+
+
+def _insert_item(array: Array, index: int, item: object) -> None:
+    """Insert an item into a list, in the layout of the other items."""
+    indentations = _ITEM_INDENTATION_PATTERN.findall(array.as_string())
+    if indentations and index == len(array):
+        # Unlike insert, this method adds the missing comma to an item that is followed by a comment line.
+        array.add_line(item, indent=indentations[0])
     else:
-        container[key] = new
+        array.insert(index, item)
 
 
-def _edit_string(item: String, new: str) -> object:
-    """Return a string with a new content. It keeps the item's quotes and line breaks, if these can hold it."""
-    match = _STRING_PATTERN.fullmatch(item.as_string())
-    if match is None:
-        return new
+def _restore_trailing_comments(original: str, edited: str) -> str:
+    """Return ``edited`` with the comments that followed a removed table. tomlkit takes them for a part of it."""
+    old_lines = original.splitlines(keepends=True)
+    new_lines = edited.splitlines(keepends=True)
+    matcher = SequenceMatcher(None, old_lines, new_lines, autojunk=False)
 
-    opening = match["opening"]
-    closing = match["quotes"] or opening
-    body = match["body"].removesuffix(closing)
-    is_literal = closing.startswith("'")
-    characters = list(body) if is_literal else _ESCAPED_CHARACTER_PATTERN.findall(body)
+    lines = []
+    for operation, old_start, old_end, new_start, new_end in matcher.get_opcodes():
+        lines += new_lines[new_start:new_end]
+        if operation == "equal":
+            continue
 
-    old = str(item)
-    prefix_length = _count_common_characters(old, new)
-    suffix_length = _count_common_characters(old[prefix_length:][::-1], new[prefix_length:][::-1])
-    inserted = new[prefix_length : len(new) - suffix_length]
-    if not is_literal:
-        inserted = json.dumps(inserted, ensure_ascii=False)[1:-1]  # TOML has all the escapes of JSON.
+        start = old_end
+        while start > old_start and old_lines[start - 1].strip()[:1] in {"", "#"}:
+            start -= 1
+        lines += old_lines[start:old_end]
 
-    before = "".join(characters[:prefix_length])
-    after = body.removeprefix("".join(characters[: len(old) - suffix_length]))
-    with suppress(TOMLKitError):
-        edited = tomlkit.value(f"{opening}{before}{inserted}{after}{closing}")
-        if edited.unwrap() == new:
-            return edited
-    return new
-
-
-def _count_common_characters(first: str, second: str) -> int:
-    """Return the length of the prefix that two strings share."""
-    pairs = enumerate(zip(first, second, strict=False))
-    return next((index for index, (left, right) in pairs if left != right), min(len(first), len(second)))
+    return "".join(lines)

@@ -80,45 +80,13 @@ def format_overrides(parameters: Mapping[str, str]) -> list[str]:
     return [item for name, value in parameters.items() if (item := _format_override(name, value))]
 
 
-def replace_override(text: str, name: str, value: str) -> str:
-    """Return a string of parameters with a new value wherever it sets this parameter."""
-    pattern = _LONG_FORM_PATTERN if _LONG_FORM_START_PATTERN.search(text) else _SHORT_FORM_PATTERN
-
-    def replace_value(match: re.Match[str]) -> str:
-        if _unquote(match["name"]) != name:
-            return match[0]
-        notation = _format_override(name, value).partition("=")[2]
-        return match[0].removesuffix(match["value"]) + notation
-
-    content = text.strip()
-    return text.replace(content, pattern.sub(replace_value, f" {content}")[1:], 1)
-
-
-def append_override(text: str, name: str, value: str) -> str:
-    """Return a string of parameters with one more, which has the same form as the others."""
-    item = _format_override(name, value)
-    if _LONG_FORM_START_PATTERN.search(text):
-        item = f"ParameterKey={name},ParameterValue={item.partition('=')[2]}"
-
-    content = text.strip()
-    return text.replace(content, f"{content} {item}".lstrip(), 1)
-
-
-def list_tag_notations(name: str, value: str) -> list[str]:
-    """Return the ways to write a tag, beginning with the simplest. Which of them sam reads depends on the context."""
-    return [f"{name}={value}", f'{name}="{value}"', f'"{name}"="{value}"']
-
-
-def replace_tag(text: str, name: str, notation: str) -> str:
-    """Return a string of tags with ``notation`` wherever it sets this tag."""
-    if text.count("=") == 1:
-        return notation if name in parse_tags(text) else text
-
-    def replace_pair(match: re.Match[str]) -> str:
-        spaces = text[match.end(2) : match.end()]
-        return notation + spaces if _unquote(match[1]) == name else match[0]
-
-    return _TAG_PATTERN.sub(replace_pair, text)
+def format_tag(name: str, value: str) -> str:
+    """Return the item of a ``tags`` list that sets this tag. Raise ValueError if sam has no notation for it."""
+    for item in (f"{name}={value}", f'{name}="{value}"', f'"{name}"="{value}"'):
+        with suppress(ValueError):
+            if parse_tags([item]) == {name: value}:
+                return item
+    raise ValueError(f"sam cannot read the tag {name!r} with the value {value!r}")
 
 
 def parse_tags(setting: object) -> dict[str, str]:

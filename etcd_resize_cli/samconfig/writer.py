@@ -9,14 +9,14 @@ import stat
 import sys
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import tomlkit
 import yaml
 from tomlkit.exceptions import TOMLKitError
-from tomlkit.items import Array, Item, Table
+from tomlkit.items import Table
 
 from etcd_resize.model.formats.text import decode_text, format_command
 from etcd_resize_cli.errors import CommandError
@@ -26,6 +26,7 @@ from etcd_resize_cli.samconfig.files import (
     SECTIONS,
     Environment,
     find_default_file,
+    read_environments,
     resolve_overrides,
 )
 
@@ -54,18 +55,12 @@ Saved files lack these lines, so a release that edits them in place causes a mer
 
 def format_tags(tags: Mapping[str, str]) -> list[str]:
     """Return the items of a ``tags`` list. Raise CommandError if sam has no notation for one of the tags."""
-    return [_format_tag(name, value) for name, value in tags.items()]
-
-
-def _format_tag(name: str, value: str) -> str:
-    for item in (f"{name}={value}", f'"{name}"="{value}"'):
-        with suppress(ValueError):
-            if values.parse_tags([item]) == {name: value}:
-                return item
-    raise CommandError(
-        f"sam cannot read the tag {name!r} with the value {value!r}, and would change or remove it: choose a name and"
-        " a value without equals signs and quotes"
-    )
+    try:
+        return [values.format_tag(name, value) for name, value in tags.items()]
+    except ValueError as error:
+        raise CommandError(
+            f"{error}, and would change or remove it: choose a name and a value without equals signs and quotes"
+        ) from error
 
 
 def render_environment(file: Path, name: str, settings: Settings) -> str:
@@ -210,29 +205,80 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
             text = _add_settings(text, name, section, settings)
         return text
 
-    _edit_file(file, add_settings, advice="leave out --save, and copy the settings")
+    with _lock_file(file):
+        _edit_file(file, add_settings, advice="leave out --save, and copy the settings")
 
 
-def save_edits(environment: Environment, edits: Sequence[tuple[str, object]]) -> None:
-    """Give settings of an existing environment new values, in the section from which sam reads them.
+@contextmanager
+def lock_environment(environment: Environment) -> Iterator[Environment]:
+    """Make other commands wait with their saves, and yield the environment as its file has it now.
 
-    ``edits`` holds the key and the whole value of a setting after each small change, because a string keeps its line
-    breaks only outside the changed part. Raise CommandError, and leave the file unchanged, if it cannot be edited.
+    Decide what to save, and call ``save_edits``, within the block. The lock is not reentrant. Raise CommandError if
+    the file can no longer be read, or has lost the environment.
+    """
+    with _lock_file(environment.file):
+        environments = read_environments(environment.file)
+        if environment.name not in environments:
+            raise CommandError(f"{environment.file} no longer has the environment {environment.name}")
+        yield environments[environment.name]
+
+
+def save_edits(environment: Environment, edits: Sequence[tuple[str, list[object]]]) -> None:
+    """Give settings of an environment from ``lock_environment`` new lists, in the section from which sam reads them.
+
+    ``edits`` holds the key and the whole list of a setting after each change of one name, so that each comment stays
+    beside its item. Raise CommandError, and leave the file unchanged, if it cannot be edited.
     """
     if environment.file.suffix != ".toml":
         raise CommandError(f"{environment.file} is not a TOML file")
 
     def apply_edits(text: str) -> str:
-        for key, value in edits:
-            section = environment.find_section(key)
-            settings = tomllib.loads(text).get(environment.name, {}).get(section, {}).get("parameters", {})
-            if key in settings:
-                text = toml_text.replace_value(text, (environment.name, section, "parameters", key), value)
-            else:
-                text = _add_settings(text, environment.name, section, {key: value})
+        for key, items in edits:
+            text = _set_list(text, environment.name, environment.find_section(key), key, items)
         return text
 
     _edit_file(environment.file, apply_edits, advice="edit it by hand")
+
+
+def _set_list(text: str, name: str, section: str, key: str, items: list[object]) -> str:
+    """Return a TOML document in which a setting is this list. Raise ValueError if any other value would change."""
+    expected = toml_text.parse_document(text)
+    settings = _get_settings(expected, name, section)
+    if key not in settings:
+        return _add_settings(text, name, section, {key: items})
+
+    result = toml_text.replace_value(text, (name, section, "parameters", key), items)
+    if key not in _get_settings(tomllib.loads(result), name, section):
+        result = _add_settings(result, name, section, {key: items})
+        expected.setdefault("version", str(FORMAT_VERSION))
+
+    settings[key] = items
+    if toml_text.parse_document(result) != expected:
+        raise ValueError("its layout would not be preserved")
+    return result
+
+
+def _get_settings(document: Mapping[str, Any], name: str, section: str) -> dict[str, object]:
+    """Return the settings in one section of an environment, which need not exist."""
+    settings: dict[str, object] = document.get(name, {}).get(section, {}).get("parameters", {})
+    return settings
+
+
+@contextmanager
+def _lock_file(file: Path) -> Iterator[None]:
+    """Hold the lock that each save of this file takes, if the file system has locks.
+
+    The lock is on the folder, because a save replaces the file, and a lock file would litter the user's repository.
+    """
+    with ExitStack() as stack:
+        if sys.platform != "win32":
+            import fcntl  # noqa: PLC0415 - Windows lacks it
+
+            with suppress(OSError):  # A folder that cannot be locked may still be writable.
+                descriptor = os.open(file.resolve().parent, os.O_RDONLY)
+                stack.callback(os.close, descriptor)
+                fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
 
 
 def _edit_file(file: Path, edit: Callable[[str], str], *, advice: str) -> None:
@@ -367,8 +413,5 @@ def _insert_after_last_key(table: Any, settings: Mapping[str, object]) -> None:
     while body and body[-1][0] is None:
         trailing_lines.insert(0, body.pop())
     for key, value in settings.items():
-        item: Item = tomlkit.item(value)
-        if isinstance(item, Array):
-            item.multiline(len(item) > 1)
-        table[key] = item
+        table[key] = toml_text.create_array(value) if isinstance(value, list) else value
     body.extend(trailing_lines)

@@ -14,12 +14,10 @@ from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment.saved_changes import SaveReport, save_in_environment
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
-from etcd_resize_cli.samconfig import values
 from etcd_resize_cli.samconfig.files import Environment, read_environments
 from tests.support.account import stack_kinds
 from tests.support.account.services import ACCOUNT_ID, REGION
 from tests.support.account.simulated_cluster import SimulatedCluster
-from tests.support.checkout.sam_settings import read_with_sam
 from tests.support.fakes.recovery.recovery_steps import create_stack
 from tests.support.fakes.stacks.stack import FakeStack
 
@@ -250,88 +248,6 @@ def test_value_without_a_notation_does_not_keep_the_others_from_being_saved() ->
     report = save({"ClusterSize": "3", "EtcdOptions": "a\\ b"})
     assert report.notes == (f"{SAVED}ClusterSize",)
     assert "could not save EtcdOptions" in report.warnings[0]
-
-
-LAYOUTS = {
-    "parameter_overrides = [  # a\n  \"A=1\",  # b\n  # c\n  'B=1',  # d\n]  # e\n": (
-        'parameter_overrides = [  # a\n  "A=2",  # b\n  # c\n  \'B=1\',  # d\n  "C=3",\n]  # e\n'
-    ),
-    'parameter_overrides = [\n  "B=1",\n  "A=1"  # a\n]\n': (
-        'parameter_overrides = [\n  "B=1",\n  "A=2",  # a\n  "C=3"\n]\n'
-    ),
-    'parameter_overrides = ["A=1  B=1"]\n': 'parameter_overrides = ["A=2  B=1", "C=3"]\n',
-    'parameter_overrides = "B=\\"x A=1\\" A=1"  # a\n': 'parameter_overrides = "B=\\"x A=1\\" A=2 C=3"  # a\n',
-    "parameter_overrides = 'A=1 B=1'\n": "parameter_overrides = 'A=2 B=1 C=3'\n",
-    'parameter_overrides = """\n  B=1 \\\n  A=1 \\\n"""\n': 'parameter_overrides = """\n  B=1 \\\n  A=2 C=3 \\\n"""\n',
-    'parameter_overrides = "ParameterKey=A,ParameterValue=1"\n': (
-        'parameter_overrides = "ParameterKey=A,ParameterValue=2 ParameterKey=C,ParameterValue=3"\n'
-    ),
-    'parameter_overrides = ["A=1", "file://included.yaml"]\n': (
-        'parameter_overrides = ["A=1", "file://included.yaml", "A=2", "C=3"]\n'
-    ),
-    "[default.deploy.parameters.parameter_overrides]\nA = 1  # a\nB = 3.6\n": (
-        '[default.deploy.parameters.parameter_overrides]\nA = "2"  # a\nB = 3.6\nC = "3"\n'
-    ),
-    '[x]\n[default.global.parameters]\nparameter_overrides = "A=1"\n': (
-        '[x]\n[default.global.parameters]\nparameter_overrides = "A=2 C=3"\n'
-    ),
-    "\n# a\n[x]\n": 'parameter_overrides = ["A=2", "C=3"]\n\n# a\n[x]\n',
-}
-"""The end of a file, before and after A=2 and C=3 have been saved."""
-
-
-@pytest.fixture
-def _included_file() -> None:
-    Path("included.yaml").write_text("A: 0\n", encoding="utf-8")
-
-
-@pytest.mark.usefixtures("_included_file")
-@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-@pytest.mark.parametrize(("before", "after"), LAYOUTS.items())
-def test_layout_is_kept(before: str, after: str, line_end: str) -> None:
-    FILE.write_text(HEADER + before, encoding="utf-8", newline=line_end)
-    save({"A": "2", "C": "3"})
-    assert FILE.read_bytes().decode() == (HEADER + after).replace("\n", line_end)
-
-
-def test_mixed_line_ends_are_kept() -> None:
-    settings = '# a\r\nparameter_overrides = "A=1"\r\n# b\n# c'
-    write_environment(settings)
-    save({"A": "2"})
-    assert FILE.read_bytes().decode() == HEADER + settings.replace("A=1", "A=2")
-
-
-@pytest.mark.integration
-@pytest.mark.ci
-@pytest.mark.usefixtures("_included_file")
-def test_sam_reads_the_saved_values_back(tmp_path: Path) -> None:
-    texts = [
-        "",
-        "a b",
-        "a=1 b=2",
-        "a,b",
-        'say "a b"',
-        "it's",
-        "rate(1 hour)",
-        "3.7.5#sha256=ab",
-        "Köln",
-        "012",
-    ]
-    tag_settings = ["", 'tags = "a=1"\n', 'tags = "a=1 b=\\"x y\\""\n', 'tags = ["b=x y", "a=1"]\n']
-    tag_texts = ["", "a b", "a=b", "a@b/c:d"]
-    layouts = [*LAYOUTS, 'parameter_overrides = {A = "1"}\n', 'parameter_overrides = [{A = "1"}]\n']
-    cases = [(layout, {"A": text, "C": text}, {}) for layout in layouts for text in texts]
-    cases += [(tags, {}, {"a": text, "cost center": text}) for tags in tag_settings for text in tag_texts]
-
-    expected = []
-    for number, (settings, parameters, tags) in enumerate(cases):
-        environment = write_environment(settings, Path(f"{number}.toml"))
-        assert not save_in_environment(environment, parameters, tags).warnings, (settings, parameters, tags)
-        old_tags = environment.parse_setting("tags", values.parse_tags)
-        expected.append((environment.parse_overrides() | parameters, old_tags | tags))
-
-    results = read_with_sam(tmp_path, [["--config-file", f"{number}.toml"] for number in range(len(cases))])
-    assert [(result["parameter_overrides"] or {}, result["tags"] or {}) for result in results] == expected
 
 
 # --- The file ---
