@@ -95,7 +95,7 @@ def test_adopted_cluster_can_be_restored_in_place(
     for text in (
         "no client was seen",
         "revisions 1 to",
-        "older than 1h",
+        "does not compact the history",
         "/etcd/pki/authority",
         SHARED_CA_WARNING,
     ):
