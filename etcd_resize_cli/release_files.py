@@ -23,6 +23,11 @@ CHECKOUT_DIR = PACKAGE_DIR.parent
 MAIN_TEMPLATE_NAME = "template.yaml"
 
 
+def is_clone(folder: Path) -> bool:
+    """Return whether the folder has the project's sources. A template alone may belong to another application."""
+    return (folder / MAIN_TEMPLATE_NAME).is_file() and (folder / PACKAGE_DIR.name).is_dir()
+
+
 def get_or_build_release_folder() -> Path:
     """Return the folder with the templates, the function code and the layers of the release.
 

@@ -103,7 +103,7 @@ def choose_settings(
     role = roles.find_role_for_stack(account, name, stack)
     role_arn, role_parameters = _choose_role(account, name, stack, role, echo)
     if problem := _describe_invalid_values(chosen):
-        echo(f"Warning: sam deploy will fail until you correct {OVERRIDES_KEY}: {problem}")
+        echo(f"Warning: the deployment will fail until you correct {OVERRIDES_KEY}: {problem}")
 
     if stack:
         networks.refuse_vpc_change(stack.parameters, {"VpcId": vpc} if vpc else {})
@@ -111,7 +111,7 @@ def choose_settings(
         prefix = roles.get_role_prefix(stack)
         parameters = {"ClusterSize": chosen.get("ClusterSize", size)}
         if parameters["ClusterSize"] != size and not problem:
-            echo(f"The next sam deploy changes ClusterSize from {size} to {parameters['ClusterSize']}.")
+            echo(f"The next deployment changes ClusterSize from {size} to {parameters['ClusterSize']}.")
     else:
         network, notes = networks.choose_network_parameters(account, {**client_settings, **chosen}, vpc)
         planned = {**client_settings, **network, **chosen}

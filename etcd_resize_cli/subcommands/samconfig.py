@@ -18,7 +18,7 @@ from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import sam_environment
 from etcd_resize_cli.deployment.unknown_parameters import describe_unknown_parameters
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
+from etcd_resize_cli.release_files import is_clone
 from etcd_resize_cli.samconfig import selection, writer
 from etcd_resize_cli.samconfig.files import BUCKET_KEY, OVERRIDES_KEY, Environment, read_environments
 from etcd_resize_cli.stack_parameters import StackParameters
@@ -127,23 +127,38 @@ def _print_next_step(
     options: GlobalOptions, choice: sam_environment.ChosenSettings, *, is_incomplete: bool
 ) -> None:
     """Print the command that deploys the saved environment, and what the user must do before."""
-    file, name = selection.get_environment_location(options)
-    is_in_clone = Path(MAIN_TEMPLATE_NAME).exists()
-    # sam takes a relative path from the folder of the template.
-    file_option = ("--config-file", str(file.absolute())) if options.config_file or not is_in_clone else ()
-    environment_option = ("--config-env", name) if options.config_env is not None else ()
-    command = f"sam build && {format_command('sam', 'deploy', *file_option, *environment_option)}"
+    file, _ = selection.get_environment_location(options)
+    if is_clone(Path.cwd()):
+        command, release = _format_sam_command(options), "the clone's release"
+    else:
+        command, release = _format_deploy_command(options), "this command's release"
 
     print_text()
     if is_incomplete:
         print_text(f"First compare {file} with the warnings above.")
     if choice.stack:
         print_text(
-            f"sam applies the file to {choice.stack.name}, and updates that stack to the clone's release."
+            f"The deployment applies the file to {choice.stack.name}, and updates that stack to {release}."
         )
-    if not is_in_clone:
-        print_text("Run sam in a clone of etcd-resize.")
     print_text(f"Next: {'etcd-resize delete' if choice.has_failed_creation else command}")
+
+
+def _format_sam_command(options: GlobalOptions) -> str:
+    """Return the command line that builds the clone, and deploys the environment with sam."""
+    file, name = selection.get_environment_location(options)
+    # sam takes a relative path from the folder of the template.
+    file_option = ("--config-file", str(file.absolute())) if options.config_file else ()
+    environment_option = ("--config-env", name) if options.config_env is not None else ()
+    return f"sam build && {format_command('sam', 'deploy', *file_option, *environment_option)}"
+
+
+def _format_deploy_command(options: GlobalOptions) -> str:
+    """Return the command line that deploys the environment without a clone.
+
+    It names even the environment ``default``, because ``deploy`` would otherwise ignore the file.
+    """
+    _, name = selection.get_environment_location(options)
+    return format_command("etcd-resize", "deploy", *_list_file_option(options), "--config-env", name)
 
 
 def _warn_of_unknown_parameters(options: GlobalOptions, stack: Stack | None) -> None:

@@ -1,4 +1,4 @@
-"""Follow the commands that ``role`` and ``samconfig --save`` print, from an empty account to ``sam deploy``."""
+"""Follow the commands that ``role`` and ``samconfig --save`` print, from an empty account to the deployment."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from etcd_resize_cli.cloud.iam.roles import get_bundled_role_revision
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.deployment.roles import role_stacks
 from etcd_resize_cli.samconfig.files import read_environments
+from etcd_resize_cli.subcommands import deploy as deploy_subcommand
 from playground.host.tools import ROOT
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
@@ -31,6 +32,7 @@ def _enter_clone(account: FakeAccount, tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.chdir(tmp_path)
     FILE.write_text(SHIPPED, encoding="utf-8")
     Path("template.yaml").touch()
+    Path("etcd_resize_cli").mkdir()
     revision = get_bundled_role_revision()
     existing = {"": roles.ServiceRole("arn:role", "arn:boundary", revision, "arn:roles")}
 
@@ -150,8 +152,53 @@ def test_failed_creation_is_deleted_first(account: FakeAccount) -> None:
     assert get_next_command(account.run(SAVE)) == "etcd-resize delete"
 
 
-def test_sam_gets_the_path_of_a_file_outside_the_clone(account: FakeAccount) -> None:
-    Path("template.yaml").unlink()
+def enter_own_repository(monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("team").mkdir()
+    monkeypatch.chdir("team")
+
+
+def test_sam_gets_the_absolute_path_of_a_file_outside_the_clone(account: FakeAccount) -> None:
+    Path("team").mkdir()
+    command = get_next_command(account.run(f"{SAVE} --config-file team/samconfig.toml"))
+    assert command == f"sam build && sam deploy --config-file {Path('team', FILE).absolute()}"
+
+
+@pytest.mark.parametrize(
+    ("options", "stack"),
+    [
+        ("", "etcd"),
+        ("--config-env prod --stack etcd-prod", "etcd-prod"),
+        ("--config-file 'my clusters.toml'", "etcd"),
+        ("--stack etcd-dev --region eu-west-1", "etcd-dev"),
+    ],
+)
+def test_command_printed_in_an_empty_folder_deploys_the_saved_environment(
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch, options: str, stack: str
+) -> None:
+    deployments = []
+    monkeypatch.setattr(
+        deploy_subcommand,
+        "upload_and_deploy",
+        lambda changer, _words, configured: deployments.append((changer.name, changer.role, configured)),
+    )
+    enter_own_repository(monkeypatch)
+
+    terminal = account.run(f"{SAVE} {options}")
+    assert "clone" not in terminal.output
+    account.run(get_next_command(terminal)).check_exit_status()
+
+    ((name, role, configured),) = deployments
+    assert (name, role, configured["RestartMembers"]) == (stack, "arn:role", "on")
+
+
+def test_template_of_another_application_is_not_taken_for_a_clone(
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """sam would put that template on the cluster's stack, and so delete the members."""
+    add_cluster(account)
+    enter_own_repository(monkeypatch)
+    Path("template.yaml").write_text("Resources: {}\n", encoding="utf-8")
+
     terminal = account.run(SAVE)
-    assert "Run sam in a clone" in terminal.stdout
-    assert shlex.split(get_next_command(terminal))[-2:] == ["--config-file", str(FILE.absolute())]
+    assert get_next_command(terminal) == "etcd-resize deploy --config-env default"
+    assert "updates that stack to this command's release" in terminal.stdout

@@ -38,6 +38,7 @@ def save_settings(command: str) -> str:
     with enter_empty_folder(), patch.object(roles, "find_service_role", return_value=role):
         for name in ("samconfig.toml", "template.yaml"):
             shutil.copy(ROOT / name, name)
+        Path("etcd_resize_cli").mkdir()
         output = run(FakeAccount(), command.removeprefix("etcd-resize "))
     return output.replace("eu-west-1", "us-east-1")  # The README's other samples are from this region.
 
