@@ -1,6 +1,6 @@
 # Preview each pull request, and deploy the branch main. See docs/guides/deployment-tools.md#deploy-from-a-pipeline.
 #
-# Save this file as .github/workflows/etcd.yml, with the ARN of the pipeline's IAM role.
+# Save this file as .github/workflows/etcd.yml in your own repository, with the ARN of the pipeline's IAM role.
 #
 # A pull request can change this file, so its conditions alone protect nothing. Give the GitHub environment "etcd" required
 # reviewers, and let the IAM role trust only that environment:
@@ -25,10 +25,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - uses: aws-actions/setup-sam@v3
-        with:
-          use-installer: true
-      - run: pip install .
+      - run: pip install -r requirements.txt
       - uses: aws-actions/configure-aws-credentials@v6
         with:
           role-to-assume: arn:aws:iam::123456789012:role/pipeline
@@ -40,8 +37,7 @@ jobs:
           done
       - if: github.event_name == 'push'
         run: |
-          sam build
           for STAGE in staging prod; do
-            sam deploy --config-env "$STAGE"
+            etcd-resize deploy --config-env "$STAGE"
             etcd-resize status --config-env "$STAGE" --wait 600
           done

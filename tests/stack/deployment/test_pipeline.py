@@ -1,9 +1,11 @@
-"""Run the guide on pipelines in a fresh clone, with its samconfig.toml and the real sam."""
+"""Follow the guide on pipelines in an empty git repository, and the ways out of a failed ``sam deploy``."""
 
 from __future__ import annotations
 
 import json
 import re
+import shlex
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,13 +16,39 @@ from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_code_samples, read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.checkout.git_origin import OriginRepository
-from tests.support.fakes.stacks.same_name_stack import SameNameWorld
+from tests.support.checkout.git_origin import (
+    GIT_AUTHOR_ENVIRONMENT,
+    NO_GIT_CONFIG_ENVIRONMENT,
+    OriginRepository,
+)
+from tests.support.checkout.user_computer import UserComputer
 from tests.support.stacks.permissions import create_role, read_denials
 
 pytestmark = [pytest.mark.stack, pytest.mark.long]
 
 PIPELINE_ROLE = "pipeline"
+
+
+def create_repository(world: World, folder: Path) -> DocShell:
+    """Return a shell in an empty git repository."""
+    desk = DocShell(world, folder)
+    git_variables = GIT_AUTHOR_ENVIRONMENT | NO_GIT_CONFIG_ENVIRONMENT
+    desk.run_and_keep_environment([f"export {name}={value}" for name, value in git_variables.items()])
+    desk.run_verbatim(["rm samconfig.toml exported", "git init --quiet"])
+    return desk
+
+
+def install_pinned_release(desk: DocShell, folder: Path) -> None:
+    """Pin a commit of the project as the guide does, install it with the real pip, and use that command from now on."""
+    (pin_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Pin the release"]
+    origin, computer = OriginRepository(folder / "origin"), UserComputer(folder / "computer")
+    commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=origin.folder, text=True).strip()
+
+    script = "\n".join(pin_commands).replace("<url>", origin.folder.as_uri()).replace("<commit>", commit)
+    computer.run(f"cd {shlex.quote(str(desk.folder))}\n{script}")
+
+    program = Path(computer.run("command -v etcd-resize").strip())
+    desk.run_and_keep_environment([f"export PATH={shlex.quote(str(program.parent))}:$PATH"])
 
 
 def sign_in_as_pipeline(playground: Playground, desk: DocShell) -> None:
@@ -33,68 +61,119 @@ def sign_in_as_pipeline(playground: Playground, desk: DocShell) -> None:
     desk.run_and_keep_environment([f"export AWS_SESSION_TOKEN=role/{PIPELINE_ROLE}"])
 
 
-def add_environments(desk: DocShell) -> Path:
-    """Save the guide's environments in samconfig.toml, compare them with its sample, and return the file."""
+def add_environments(desk: DocShell) -> None:
+    """Save the guide's environments, complete them like its sample, and commit them with one member each."""
     (save_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Describe the environments"]
     (documented_sample,) = read_code_samples("docs/guides/deployment-tools.md", "toml")
-    desk.run_verbatim(save_commands)
-    file = desk.folder / "samconfig.toml"
-    (options,) = re.findall(r".*EtcdOptions.*\n", documented_sample)
-    text = file.read_text(encoding="utf-8").removesuffix("]\n") + options + "]\n"
+    assert re.search(r"Next: etcd-resize .*deploy --config-env prod\n$", desk.run_verbatim(save_commands))
+
+    file, last_saved_line = desk.folder / "samconfig.toml", '    "RestartMembers=on",\n'
+    prod_lines = documented_sample.partition(last_saved_line)[2].removesuffix("]\n")
+    staging_lines = '    "ClusterName=payments-staging",\n'
+    start, middle, end = file.read_text(encoding="utf-8").split(last_saved_line)
+    text = f"{start}{last_saved_line}{staging_lines}{middle}{last_saved_line}{prod_lines}{end}"
+
     sample = re.escape(documented_sample.replace("123456789012", "000000000000")).replace("…", '[^"]+')
     assert re.search(sample, text), text
     file.write_text(text, encoding="utf-8")
+
     desk.add_playground_parameters()
-    return file
+    desk.run_verbatim(
+        [
+            "sed -i s/ClusterSize=3/ClusterSize=1/ samconfig.toml",
+            "git add requirements.txt samconfig.toml",
+            "git commit --quiet --message 'Add the clusters'",
+        ]
+    )
+
+
+def commit_change(desk: DocShell, old: str, new: str) -> None:
+    """Replace a text in the file's last environment, which is prod, and commit the file."""
+    file = desk.folder / "samconfig.toml"
+    start, match, end = file.read_text(encoding="utf-8").rpartition(old)
+    assert match, f"the file lacks {old}"
+
+    file.write_text(start + new + end, encoding="utf-8")
+    desk.run_verbatim(["git commit --quiet --all --message 'Change prod'"])
+
+
+def read_documented_change() -> tuple[str, str]:
+    """Return the lines that the guide's diff removes, and those that it adds."""
+    (diff,) = read_code_samples("docs/guides/deployment-tools.md", "diff")
+    removed = "".join(re.findall(r"^-(.*\n)", diff, re.MULTILINE))
+    added = "".join(re.findall(r"^\+(.*\n)", diff, re.MULTILINE))
+    return removed, added
+
+
+def preview_commit(desk: DocShell, stage: str) -> str:
+    """Run the pipeline's step for a pull request, and return its output."""
+    (preview_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Preview a change"]
+    return desk.run_verbatim([f"STAGE={stage}", *preview_commands])
+
+
+def deploy_commit(desk: DocShell, stage: str) -> str:
+    """Run the pipeline's step for a merge, assert that it leaves the committed files alone, and return its output."""
+    (deploy_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Deploy and wait for health"]
+    printed = desk.run_verbatim([f"STAGE={stage}", *deploy_commands])
+
+    assert desk.run_verbatim(["git diff"]) == ""
+    return printed
+
+
+def list_instance_types(world: World) -> list[str]:
+    """Return the type of each of the stack's running instances, as EC2 reports it."""
+    instance_ids = [machine.instance for machine in world.machines]
+    reservations = world.playground.client("ec2").describe_instances(InstanceIds=instance_ids)["Reservations"]
+    return [instance["InstanceType"] for reservation in reservations for instance in reservation["Instances"]]
 
 
 @pytest.mark.usefixtures("without_endpoint")
-def test_pipeline_previews_and_deploys_two_environments_and_keeps_a_committed_resize(
-    playground: Playground, request: pytest.FixtureRequest, tmp_path: Path
+def test_pipeline_creates_resizes_replaces_and_reverts_without_a_clone(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    (preview_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Preview a change"]
-    (deploy_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Deploy and wait for health"]
+    (revert_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Revert a commit"]
     (resize_commands,) = read_command_blocks("docs/guides/deployment-tools.md")["Change the cluster by hand"]
-    first, staging, prod = (
-        SameNameWorld(playground, name) for name in ("etcd", "payments-staging", "payments-prod")
-    )
-    for world in (first, staging, prod):
-        request.addfinalizer(world.tear_down)
-    # The account already has the whole-account role, and a stack that uses it.
-    DocShell(first, tmp_path / "first").deploy(
-        [
-            "sam deploy $(etcd-resize role --whole-account) --parameter-overrides ClusterSize=1 $(etcd-resize vpc)"
-        ]
-    )
-    desk = DocShell(prod, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
+    staging, prod = new_world(playground, "payments-staging"), new_world(playground, "payments-prod")
+
+    desk = create_repository(prod, tmp_path / "team")
+    install_pinned_release(desk, tmp_path)
+    desk.run_verbatim(["etcd-resize role --whole-account"])  # The pipeline must not prefer this role.
     sign_in_as_pipeline(playground, desk)
-    file = add_environments(desk)
+    add_environments(desk)
+
     for stage in ("staging", "prod"):
-        assert "joining: etcd-1, etcd-2, etcd-3\n" in desk.run_verbatim([f"STAGE={stage}", *preview_commands])
-        assert f"payments-{stage} is fine" in desk.run_verbatim([f"STAGE={stage}", *deploy_commands])
+        assert f"joining: payments-{stage}-1\n" in preview_commit(desk, stage)
+        deploy_commit(desk, stage)
     assert playground.get_stack_parameters(prod.stack)["EtcdOptions"] == "max-txn-ops=256 metrics=extensive"
-    preview = ["STAGE=prod", *preview_commands]
-    unchanged = desk.run_commands(preview)
-    assert "no member joins, leaves or is replaced" in unchanged
-    assert not re.findall(r"^\w+: .* → .*", unchanged, re.MULTILINE), "sam has set the values that we read"
+    staging_machines = staging.fingerprint_machines()
 
-    staging_machines, committed = staging.fingerprint_machines(), file.read_text(encoding="utf-8")
-    printed = desk.deploy(resize_commands, {"resize 5": "resize 4"})
-    assert "Saved in the environment prod of samconfig.toml: ClusterSize" in printed
-    saved = file.read_text(encoding="utf-8")
-    assert saved == "ClusterSize=4".join(committed.rsplit("ClusterSize=3", 1))
+    commit_change(desk, "ClusterSize=1", "ClusterSize=2")
+    assert "joining: payments-prod-2\n" in preview_commit(desk, "prod")
+    assert "2 of 2 members are healthy" in deploy_commit(desk, "prod")
+    desk.run_verbatim(["etcd-resize etcdctl --config-env prod put /color blue"])
 
-    file.write_text(committed, encoding="utf-8")
-    assert "leaving: etcd-4\n" in desk.run_commands(preview), "a stale copy still undoes the change"
+    # The pipeline keeps a change by hand once it is committed.
+    desk.deploy(resize_commands, {"resize 5": "resize 1"})
+    desk.run_verbatim(["git commit --quiet --all --message 'Resize by hand'"])
+    prod_machines = prod.fingerprint_machines()
+    deploy_commit(desk, "prod")
+    assert prod.fingerprint_machines() == prod_machines
 
-    committed = saved
-    file.write_text(committed, encoding="utf-8")
-    before = playground.get_stack_parameters(prod.stack), prod.fingerprint_machines()
-    assert "4 of 4 members are healthy" in desk.run_commands(["STAGE=prod", *deploy_commands])
+    commit_change(desk, *read_documented_change())
+    assert "replaced: payments-prod-1\n" in preview_commit(desk, "prod")
+    assert prod.fingerprint_machines() == prod_machines
+    deploy_commit(desk, "prod")
+    assert list_instance_types(prod) == ["t4g.medium"]
 
-    file.write_text(committed.replace("ClusterSize=4", "ClusterSize=4 Members=green"), encoding="utf-8")
-    assert "replaced: etcd-1, etcd-2, etcd-3, etcd-4\n" in desk.run_commands(preview)
-    assert (playground.get_stack_parameters(prod.stack), prod.fingerprint_machines()) == before
+    desk.run_verbatim(revert_commands)
+    assert "replaced: payments-prod-1\n" in preview_commit(desk, "prod")
+    deploy_commit(desk, "prod")
+    assert list_instance_types(prod) == ["t4g.small"]
+    assert "blue" in desk.run_verbatim(["etcd-resize etcdctl --config-env prod get /color"])
+
+    # sam deploys the same file from elsewhere, under the same policy.
+    sam_options = f'--template-file {playground.built_template} --config-file "$PWD/samconfig.toml"'
+    desk.run_verbatim([f"sam deploy {sam_options} --config-env staging"])
     assert staging.fingerprint_machines() == staging_machines
     assert read_denials(playground, PIPELINE_ROLE) == []
 
