@@ -232,7 +232,7 @@ def _run_command_and_report_errors(
     from etcd_resize_cli.cloud.session.account import Account  # noqa: PLC0415
     from etcd_resize_cli.diagnosis import command_history  # noqa: PLC0415
     from etcd_resize_cli.diagnosis.remedies.advice import look_up_runtime_remedy  # noqa: PLC0415
-    from etcd_resize_cli.samconfig import selection  # noqa: PLC0415
+    from etcd_resize_cli.samconfig import baseline, selection  # noqa: PLC0415
     from etcd_resize_cli.subcommands.unavailable_advice import mark_unavailable_advice  # noqa: PLC0415
 
     denials.reset()
@@ -250,6 +250,7 @@ def _run_command_and_report_errors(
         output_context.enter_context(mark_unavailable_advice(account, name, arguments))
         with suppress(CommandError):  # No region is configured, which the subcommand reports.
             if spec.needs_stack:
+                arguments.baseline = baseline.read_baseline(options, name)
                 for note in selection.list_notes(options, name, account.region):
                     print_to_stderr(note)
         if spec.is_recorded:

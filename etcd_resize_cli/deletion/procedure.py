@@ -84,6 +84,7 @@ def delete_cluster(
     """
     stack = get_cluster_stack(account, name)
     options = global_options.format_target()
+    restore_options = global_options.format_restore_target(account.region)
     require_no_running_update(stack, options)
     require_no_termination_protection(stack, options)
 
@@ -106,7 +107,7 @@ def delete_cluster(
         _describe_unfinished_cleanup(options, force=force),
         retained_keys.describe_current_key(stack, options),
         saved_parameters.describe_unsaved_parameters(stack, global_options, account.region),
-        saved_data.describe_how_to_restore_later(stack, options, has_survivors=has_survivors),
+        saved_data.describe_how_to_restore_later(stack, restore_options, has_survivors=has_survivors),
     ):
         deletion.delete_stack()
 
@@ -117,7 +118,7 @@ def delete_cluster(
 
     recreation = saved_data.report_saved_data(account, stack, has_survivors=has_survivors)
     saved_parameters.save_parameters(account, recreation, global_options)
-    saved_data.print_restore_command(recreation, options)
+    saved_data.print_restore_command(recreation, restore_options)
 
 
 def _is_role_selected_by_name(account: Account, stack: Stack) -> bool:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 
-from etcd_resize.aws import parse_tags
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
@@ -14,6 +13,7 @@ from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deletion.saved_data import Recreation
 from etcd_resize_cli.deployment import release_template, saved_changes
 from etcd_resize_cli.deployment.earlier_stacks import DELETED_STACK_PAGE, is_snapshot_of_same_name
+from etcd_resize_cli.deployment.save_plans import StackValues
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
@@ -26,7 +26,7 @@ JOINING_PARAMETERS = ("ExistingEndpoints", "ExistingTlsBucketKey")
 
 
 def save_parameters(account: Account, recreation: Recreation, options: GlobalOptions) -> None:
-    """Write the stack's parameters and tags into the environments that deploy it, and print the result.
+    """Add the parameters and tags that they lack to the environments that deploy the stack, and print the result.
 
     A failed creation saves nothing, because the user may already have corrected the file for the next attempt.
     """
@@ -34,13 +34,20 @@ def save_parameters(account: Account, recreation: Recreation, options: GlobalOpt
     if stack.kind.is_foreign or not _had_cluster(recreation):
         return
 
-    tags = {name: value for name, value in parse_tags(stack.options).items() if not name.startswith("aws:")}
+    parameters = select_parameters(recreation)
+    defaults = release_template.get_parameter_defaults()
+    tags = StackValues(others=saved_changes.get_own_tags(stack))
+
     for environment in saved_changes.find_proven_environments(stack, options, account.region):
-        listed = _read_parameters(environment)
-        parameters = select_parameters(recreation, listed)
-        if recreation.snapshot and is_snapshot_of_same_name(account, stack.name, listed.restore_from):
-            parameters[RESTORE_PARAMETER] = recreation.snapshot
-        saved_changes.save_in_environment(environment, parameters, tags).show(print_text)
+        # An earlier snapshot of this stack would silently bring back old data.
+        listed_snapshot = _read_parameters(environment).restore_from
+        is_outdated = recreation.snapshot and is_snapshot_of_same_name(account, stack.name, listed_snapshot)
+        asked = {RESTORE_PARAMETER: recreation.snapshot} if is_outdated else {}
+
+        report = saved_changes.save_values(
+            environment, StackValues(asked, parameters, defaults), tags, options
+        )
+        report.show(print_text)
 
     # The file is read again, so that the advice also holds if it could not be edited.
     for environment in _list_used_environments(stack, options, account.region):
@@ -48,10 +55,9 @@ def save_parameters(account: Account, recreation: Recreation, options: GlobalOpt
             print_text(line)
 
 
-def select_parameters(recreation: Recreation, listed: Mapping[str, str]) -> dict[str, str]:
-    """Return the stack's parameters to which a new stack would give another value, given the ``listed`` ones."""
+def select_parameters(recreation: Recreation) -> dict[str, str]:
+    """Return the deleted stack's parameters that apply to a new stack."""
     declared = release_template.get_parameter_types()
-    next_values = {**release_template.get_parameter_defaults(), **listed}
 
     omitted = {RESTORE_PARAMETER, AUTOMATIC_REPLACEMENT_PARAMETER}
     if recreation.has_survivors is False:
@@ -60,7 +66,7 @@ def select_parameters(recreation: Recreation, listed: Mapping[str, str]) -> dict
     return {
         name: value
         for name, value in recreation.stack.parameters.items()
-        if name in declared and name not in omitted and value != next_values.get(name)
+        if name in declared and name not in omitted
     }
 
 

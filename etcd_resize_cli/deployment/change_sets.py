@@ -100,6 +100,10 @@ class StackChanger:
     """How many seconds to wait for CloudFormation to delete the old resources after a successful update."""
     repair_options: GlobalOptions = field(default_factory=GlobalOptions)
     """The options that choose the samconfig file if there is no ``command_line``."""
+    configured_tags: Mapping[str, str] = field(default_factory=dict)
+    """The tags of the chosen environment. The user's ``tags`` take precedence."""
+    asked_parameters: Mapping[str, str] | None = None
+    """The parameters that may replace values in the samconfig file, or None for all that a change requests."""
 
     @property
     def _global_options(self) -> GlobalOptions:
@@ -417,8 +421,6 @@ class StackChanger:
         changed_stack = replace(
             pending_stack, parameters=before | requested, options={**pending_stack.options, **request}
         )
-        # A new stack also has the tags of an earlier one whose creation has failed.
-        tags = self.tags if stack else parse_tags(request)
 
         # A restore that only has members left to replace must not be repeated, because that would discard new writes.
         note = NOT_STARTED_NOTE if self.command_line else "The update of the stack has not started."
@@ -474,7 +476,7 @@ class StackChanger:
                 ],
                 uploaded="TemplateURL" in template,
             )
-            self._save_in_samconfig(pending_stack, changed_stack, requested, tags)
+            self._save_in_samconfig(pending_stack, changed_stack, requested, self.tags)
             self._print_samconfig_note(changed_stack, drift, template)
             return None
 
@@ -488,7 +490,7 @@ class StackChanger:
         ):
             self._wait_for_success(watcher, pending_stack)
 
-        self._save_in_samconfig(pending_stack, changed_stack, requested, tags)
+        self._save_in_samconfig(pending_stack, changed_stack, requested, self.tags)
         with outages.retry_each_call():
             self._set_termination_protection(pending_stack)
 
@@ -563,7 +565,9 @@ class StackChanger:
             environments = saved_changes.find_proven_environments(after, options, region)
             proven = [environment.name for environment in environments]
         else:
-            reports = saved_changes.save_change(before, after, requested, tags, options, region)
+            allowed = requested if self.asked_parameters is None else self.asked_parameters
+            asked = {name: value for name, value in requested.items() if allowed.get(name) == value}
+            reports = saved_changes.save_change(before, after, asked, tags, options, region)
             for report in reports.values():
                 report.show(self.echo)
             proven = list(reports)
@@ -624,7 +628,8 @@ class StackChanger:
         Options that the user has not set are omitted, so that CloudFormation preserves them. New tags are merged
         into the current ones.
         """
-        tags = format_tags({**parse_tags(current_options), **self.tags}) if self.tags else ()
+        new_tags = {**self.configured_tags, **self.tags}
+        tags = format_tags({**parse_tags(current_options), **new_tags}) if new_tags else ()
         options = {"RoleARN": self.role, "NotificationARNs": list(self.topics), "Tags": tags}
         return {name: value for name, value in options.items() if value}
 

@@ -11,23 +11,26 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from etcd_resize.aws import parse_tags
 from etcd_resize.model.formats.text import format_name
-from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER, REPLACEMENT_MARKER_PARAMETERS
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
-from etcd_resize_cli.cloud.iam.roles import PREFIX_PARAMETER
 from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import release_template
+from etcd_resize_cli.deployment.save_plans import SavePlan, StackValues, plan_save
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.samconfig import editing, selection, values, writer
+from etcd_resize_cli.samconfig import baseline, editing, selection, values, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment, read_environments
 from etcd_resize_cli.terminal.output import print_to_stderr
 
+SECRET_PARAMETERS = ("BaseUserData", "EtcdRelease")
+"""The parameters whose values are never printed, because they can hold a secret."""
 NEVER_ADDED_PATTERN = re.compile(r"BaseUserData|EtcdRelease|RestoreFrom|RestoreLeases|Members|Replace\d+")
 """The parameters that are updated where the file lists them, but never added.
 
 The first two can hold a secret. A stale value of the others would restore old data, or replace a member again.
 """
-_ACCOUNT_PATTERN = re.compile(r":(\d{12}):")
+ACCOUNT_PATTERN = re.compile(r":(\d{12}):")
 """The ID of the account in an ARN."""
 
 
@@ -51,40 +54,102 @@ class SaveReport:
 def save_change(
     before: Stack,
     after: Stack,
-    requested: Mapping[str, str],
-    tags: Mapping[str, str],
+    asked: Mapping[str, str],
+    asked_tags: Mapping[str, str],
     options: GlobalOptions,
     region: str,
 ) -> dict[str, SaveReport]:
     """Save a successful change in each environment that provably deploys the stack. Return the reports by name.
 
-    A requested value is saved even if the stack already had it, because the file may still have an older one.
+    A value that the run was asked for is saved even if the stack already had it, because the file may still have an
+    older one. A creation also adds those of the stack's other values that the file lacks.
     """
+    parameters = StackValues(asked)
+    tags = StackValues(asked_tags)
+    if not before.parameters:
+        # After a failed attempt, the snapshot is no argument anymore. Another one in the file would restore old data.
+        if after.parameters.restore_from not in {"", "off"}:
+            asked = {**asked, "RestoreFrom": after.parameters.restore_from}
+
+        defaults = release_template.get_parameter_defaults()
+        parameters = StackValues(asked, {**defaults, **after.parameters}, defaults)
+        tags = StackValues(asked_tags, get_own_tags(after))
+
     previous_role = before.options.get("RoleARN", "")
-    reports = {}
-    for environment in find_proven_environments(after, options, region, previous_role=previous_role):
-        parameters = _select_chosen_parameters(environment, before, requested)
-        reports[environment.name] = save_in_environment(environment, parameters, tags)
-    return reports
+    return {
+        environment.name: save_values(environment, parameters, tags, options)
+        for environment in find_proven_environments(after, options, region, previous_role=previous_role)
+    }
 
 
-def _select_chosen_parameters(
-    environment: Environment, before: Stack, requested: Mapping[str, str]
-) -> dict[str, str]:
-    """Return the requested parameters without those that the command has only repeated.
+def get_own_tags(stack: Stack) -> dict[str, str]:
+    """Return the stack's tags without those that AWS sets."""
+    return {name: value for name, value in parse_tags(stack.options).items() if not name.startswith("aws:")}
 
-    Each deployment repeats the role's prefix. A new stack repeats even the defaults of one whose creation has failed,
-    and a saved default would hide that of a later release.
-    """
-    if before.parameters:
-        repeated = {PREFIX_PARAMETER: before.parameters.get(PREFIX_PARAMETER, "")}
-    else:
-        repeated = release_template.get_parameter_defaults()
 
-    listed: Collection[str] = ()
-    with suppress(CommandError):  # Saving reports this error.
-        listed = environment.parse_overrides()
-    return {name: value for name, value in requested.items() if name in listed or value != repeated.get(name)}
+def save_values(
+    environment: Environment, parameters: StackValues, tags: StackValues, options: GlobalOptions
+) -> SaveReport:
+    """Save the values that ``plan_save`` allows in an environment, and report those of the file that stay."""
+    plans = {}
+    notes: list[str] = []
+    warnings: list[str] = []
+
+    for key, offered in ((OVERRIDES_KEY, parameters), (TAGS_KEY, tags)):
+        try:
+            listed = baseline.parse_values(environment, key)
+        except CommandError:  # The attempt to write the values reports this error.
+            listed = initial = {}
+        else:
+            initial = (
+                listed if options.baseline is None else options.baseline.get((environment.name, key), {})
+            )
+
+        plans[key] = plan_save(offered, listed, initial, are_parameters=key == OVERRIDES_KEY)
+        notes.extend(_describe_differences(environment, key, plans[key], listed))
+        warnings.extend(_describe_conflicts(environment, key, plans[key], listed))
+
+    report = save_in_environment(environment, plans[OVERRIDES_KEY].writes, plans[TAGS_KEY].writes)
+    _update_baseline(environment, plans, options)
+    return SaveReport((*report.notes, *notes), (*report.warnings, *warnings))
+
+
+def _update_baseline(environment: Environment, plans: Mapping[str, SavePlan], options: GlobalOptions) -> None:
+    """Record the values that have reached the file, so that the next step of this run can replace them again."""
+    if options.baseline is None:
+        return
+
+    current = baseline.read_baseline(options, environment.get_text("stack_name"))
+    for key, plan in plans.items():
+        location = (environment.name, key)
+        saved = plan.writes.items() & current.get(location, {}).items()
+        options.baseline.setdefault(location, {}).update(saved)
+
+
+def _describe_differences(
+    environment: Environment, key: str, plan: SavePlan, listed: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield the notes on the stack's values that the file does not get, because the run was not asked to save them."""
+    if plan.differences:
+        differences = _format_differences(key, plan.differences, listed)
+        yield f"Note: {_describe_environment(environment)} keeps values that differ from the stack's: {differences}"
+
+    if plan.withheld:
+        yield (
+            f"Not saved in {environment.file}, which describes another network or other clients:"
+            f" {', '.join(plan.withheld)}"
+        )
+
+
+def _describe_conflicts(
+    environment: Environment, key: str, plan: SavePlan, listed: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield a warning if values are not saved because the user or another run has changed them in the file."""
+    if plan.conflicts:
+        yield (
+            f"Warning: {_describe_environment(environment)} has changed since this command began, so it keeps its"
+            f" values: {_format_differences(key, plan.conflicts, listed)}. Check them before the next deployment."
+        )
 
 
 def find_proven_environments(
@@ -111,7 +176,7 @@ def find_proven_environments(
 
 def names_other_account(environment: Environment, stack: Stack) -> bool:
     """Return whether the environment's role belongs to another account than the stack."""
-    return len(set(_ACCOUNT_PATTERN.findall(f"{stack.id} {environment.get_text('role_arn')}"))) > 1
+    return len(set(ACCOUNT_PATTERN.findall(f"{stack.id} {environment.get_text('role_arn')}"))) > 1
 
 
 def _deploys_stack(
@@ -164,10 +229,11 @@ def _save_in_locked_environment(
 
     notes = list(report.notes)
     warnings = list(report.warnings)
-    if omitted:
+    # A replacement marker that the file does not list needs no attention, because sam keeps the stack's value.
+    if unsaved := [name for name in omitted if name not in REPLACEMENT_MARKER_PARAMETERS]:
         notes.append(
             f"Not saved in {environment.file}, where a value could expose a secret, replace a member or restore old"
-            f" data: {', '.join(omitted)}"
+            f" data: {', '.join(unsaved)}"
         )
     if included := [name for name in omitted if name in listed and name not in own_names]:
         warnings.append(
@@ -211,8 +277,9 @@ def _write_values(
     if edits:
         names = _format_names(saved_parameters, saved_tags)
         try:
+            changes = _format_changes(environment, saved_parameters, saved_tags)
             writer.save_edits(environment, edits)
-            notes.append(f"Saved in {_describe_environment(environment)}: {names}")
+            notes.append(f"Saved in {_describe_environment(environment)}: {changes}")
         except CommandError as error:
             warnings.append(f"Warning: this command could not save {names}: {error}")
             warnings.extend(_describe_manual_edits(environment, saved_parameters, saved_tags))
@@ -256,6 +323,41 @@ def _describe_manual_edits(
 
 def _describe_environment(environment: Environment) -> str:
     return f"the environment {environment.name} of {environment.file}"
+
+
+def _format_changes(environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str]) -> str:
+    """Join the old and the new values of a save. A parameter that can hold a secret is only named."""
+    changes = []
+    for key, new_values in ((OVERRIDES_KEY, parameters), (TAGS_KEY, tags)):
+        old_values = baseline.list_values(environment, key)
+        changes += _format_value_pairs(key, "{name} {listed} → {stack}", new_values, old_values)
+    return ", ".join(changes)
+
+
+def _format_differences(key: str, stack_values: Mapping[str, str], listed: Mapping[str, str]) -> str:
+    """Join the values of the file and of the stack. A parameter that can hold a secret is only named."""
+    return ", ".join(_format_value_pairs(key, "{name} {listed} (stack: {stack})", stack_values, listed))
+
+
+def _format_value_pairs(
+    key: str, pattern: str, stack_values: Mapping[str, str], listed: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield ``pattern`` for each of the stack's values, or only the name if the value can hold a secret."""
+    for name, value in stack_values.items():
+        if key == OVERRIDES_KEY and name in SECRET_PARAMETERS:
+            yield name
+        else:
+            label = f"the tag {format_name(name)}" if key == TAGS_KEY else name
+            yield pattern.format(
+                name=label, listed=_format_value(listed.get(name)), stack=_format_value(value)
+            )
+
+
+def _format_value(value: str | None) -> str:
+    """Return a value for a sentence. None stands for one that the file does not list."""
+    if value is None:
+        return "unset"
+    return format_name(value) or "''"
 
 
 def _format_names(parameters: Collection[str], tags: Collection[str]) -> str:

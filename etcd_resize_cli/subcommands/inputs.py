@@ -9,7 +9,7 @@ from dataclasses import fields
 from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.command_line.global_options import GlobalOptions
 
-NON_OPTION_ATTRIBUTES = {"command", "snapshot", "words", "stack", "region", "profile"}
+NON_OPTION_ATTRIBUTES = {"command", "snapshot", "words", "stack", "region", "profile", "baseline"}
 """The attributes of the parsed arguments that ``CommandLine`` holds in other fields than ``options``."""
 
 
@@ -35,7 +35,9 @@ def list_argument_texts(arguments: Namespace) -> list[str]:
 
     The arguments of a wrapped program are left out, because no message repeats them.
     """
-    values = (value for name, value in vars(arguments).items() if name != "program_arguments")
+    values = (
+        value for name, value in vars(arguments).items() if name not in {"program_arguments", "baseline"}
+    )
     return [text for value in values for text in _format_values(value)]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.health.report import HealthReport
@@ -28,6 +29,8 @@ from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.errors import UpdateError
+from etcd_resize_cli.samconfig import values
+from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment, resolve_overrides
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.terminal.interruptions import NOT_STARTED_NOTE, report_if_interrupted
@@ -42,10 +45,14 @@ def upload_and_deploy(
 ) -> None:
     """Validate the ``NAME=VALUE`` parameters, upload the release, and create or update the stack.
 
-    ``configured`` holds the parameters of a samconfig file. The ``assignments`` take precedence over them.
+    ``configured`` holds the parameters of a samconfig file or of a snapshot copy. The ``assignments`` take precedence
+    over them, and are the only ones that replace values in that file.
     """
     declared = release_template.get_parameter_types()
-    requested = {**(configured or {}), **parameters.parse_assignments(assignments, declared)}
+    asked = parameters.parse_assignments(assignments, declared)
+    changer = replace(changer, asked_parameters=asked)
+
+    requested = {**(configured or {}), **asked}
     parameters.check_allowed_values(requested, release_template.get_allowed_values())
     release_template.check_characters(requested)
     release_template.check_numbers(requested)
@@ -74,6 +81,30 @@ def upload_and_deploy(
             changer.echo(f"Clients find the cluster at {endpoints}")
         if outdated_notice := summary.format_outdated_members_notice(stack.outputs):
             changer.echo(outdated_notice)
+
+
+def apply_environment(changer: StackChanger, environment: Environment) -> tuple[StackChanger, dict[str, str]]:
+    """Return a ``StackChanger`` with an environment's role, tags and SNS topics, and the environment's parameters.
+
+    The command line takes precedence. Raise CommandError if a setting cannot be used.
+    """
+    configured = environment.parse_setting(OVERRIDES_KEY, _parse_declared_overrides)
+    changer = replace(
+        changer,
+        role=changer.role or environment.get_text("role_arn"),
+        configured_tags=environment.parse_setting(TAGS_KEY, values.parse_tags),
+        topics=changer.topics or environment.parse_setting("notification_arns", values.parse_words),
+    )
+    return changer, configured
+
+
+def _parse_declared_overrides(setting: object) -> dict[str, str]:
+    """Parse ``parameter_overrides``, and reject a misspelled name, which sam would ignore."""
+    overrides = resolve_overrides(setting)
+    declared = release_template.get_parameter_types()
+    if unknown := [name for name in overrides if name not in declared]:
+        raise ValueError("; ".join(parameters.describe_unknown_name(name, declared) for name in unknown))
+    return overrides
 
 
 def list_given_options(arguments: argparse.Namespace, names: Sequence[str]) -> list[str]:

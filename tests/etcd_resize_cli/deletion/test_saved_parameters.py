@@ -50,7 +50,8 @@ def test_deletion_saves_the_parameters_and_warns_of_an_empty_cluster(
 
     output = account.run("etcd-resize delete --yes").stdout
 
-    assert read_parameters() == {"VpcId": "vpc-1", "ClusterSize": "3", "SnapshotRetentionDays": "365"}
+    assert read_parameters() == {"VpcId": "vpc-1", "ClusterSize": "1", "SnapshotRetentionDays": "365"}
+    assert "differ from the stack's: ClusterSize 1 (stack: 3)\n" in output
     assert "the tag team" in output
     assert ": BaseUserData\n" in output
     assert "would create an empty cluster" in output

@@ -67,10 +67,10 @@ def save(parameters: dict[str, str], tags: dict[str, str] | None = None) -> Save
 @pytest.mark.parametrize(
     ("line", "added", "names"),
     [
-        ("resize 2", {"ClusterSize": "2"}, "ClusterSize"),
-        ("deploy VolumeSize=30", {"VolumeSize": "30"}, "VolumeSize"),
-        ("replace --all VolumeSize=40", {"VolumeSize": "40"}, "VolumeSize"),
-        ("resize 1 --tag team=a", {}, "the tag team"),
+        ("resize 2", {"ClusterSize": "2"}, "ClusterSize 1 → 2"),
+        ("deploy VolumeSize=30", {"VolumeSize": "30"}, "VolumeSize unset → 30"),
+        ("replace --all VolumeSize=40", {"VolumeSize": "40"}, "VolumeSize unset → 40"),
+        ("resize 1 --tag team=a", {}, "the tag team unset → a"),
     ],
 )
 def test_change_is_saved(cluster: SimulatedCluster, line: str, added: dict[str, str], names: str) -> None:
@@ -83,14 +83,14 @@ def test_change_is_saved(cluster: SimulatedCluster, line: str, added: dict[str, 
     assert "next sam deploy" not in output
 
 
-def test_upgrade_saves_the_version_and_names_the_replacement(cluster: SimulatedCluster) -> None:
+def test_upgrade_saves_only_the_version(cluster: SimulatedCluster) -> None:
     write_environment(LISTED)
 
     output = run(cluster, "upgrade 3.5.37")
 
     assert read_parameters()["EtcdVersion"] == cluster.stack.parameters["EtcdVersion"]
     assert "AutomaticReplacement" not in FILE.read_text(encoding="utf-8")
-    assert "restore old data: AutomaticReplacement\n" in output
+    assert "Not saved" not in output
 
 
 @pytest.mark.parametrize("line", ["resize 1", "deploy ClusterSize=1"])
@@ -216,8 +216,8 @@ RISKY_NAMES = ["BaseUserData", "EtcdRelease", "RestoreFrom", "RestoreLeases", "M
 @pytest.mark.parametrize("name", RISKY_NAMES)
 def test_risky_parameter_is_updated_but_never_added(name: str) -> None:
     write_environment(LISTED)
-    (note,) = save({name: "new"}).notes
-    assert note.endswith(f": {name}")
+    notes = save({name: "new"}).notes
+    assert any(note.endswith(f": {name}") for note in notes) == (name not in {"Members", "Replace7"})
     assert name not in read_parameters()
 
     write_environment(f'parameter_overrides = "{name}=old"')
@@ -246,7 +246,7 @@ def test_secret_of_an_included_file_is_neither_saved_nor_printed() -> None:
 def test_value_without_a_notation_does_not_keep_the_others_from_being_saved() -> None:
     write_environment(LISTED)
     report = save({"ClusterSize": "3", "EtcdOptions": "a\\ b"})
-    assert report.notes == (f"{SAVED}ClusterSize",)
+    assert report.notes == (f"{SAVED}ClusterSize 1 → 3",)
     assert "could not save EtcdOptions" in report.warnings[0]
 
 
