@@ -20,8 +20,9 @@ from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.saved_changes import names_other_account
 from etcd_resize_cli.deployment.unknown_parameters import warn_about_unknown_parameters
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.samconfig import selection, values
+from etcd_resize_cli.samconfig import instructions, selection, values
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
+from etcd_resize_cli.stack_parameters import SECRET_PARAMETERS
 from etcd_resize_cli.terminal.output import print_to_stderr
 
 USER_SETTINGS = ("region", "role_arn", "tags", "notification_arns", OVERRIDES_KEY)
@@ -100,7 +101,7 @@ class Drift:
             yield f"Warning: {error}\nCheck that the next sam deploy keeps {_format_values(self.changed)}"
 
     def _describe_for_environment(self, environment: Environment) -> Iterator[str]:
-        """Yield the corrected line of an environment, if it sets a changed parameter to another value.
+        """Yield the items to commit for an environment, if it sets a changed parameter to another value.
 
         Other differences from the stack are only named, because they may be changes that wait for their deployment.
         """
@@ -108,21 +109,20 @@ class Drift:
         differing = _select_differing(self.after, overrides)
         if not (undone := {name: value for name, value in differing.items() if name in self.changed}):
             return
-        yield self._format_warning(
-            f"{environment.file} also sets {', '.join(undone)}, so the next sam deploy",
-            f"commit this line as {environment.describe_location(OVERRIDES_KEY)}",
-            [environment.format_overrides_line(overrides | undone)],
-        )
+        deployment = f"{environment.file} also sets {', '.join(undone)}, so the next sam deploy"
+        instruction = instructions.describe_parameters_to_commit(environment, undone)
+        yield f"Warning: {deployment} {self._describe_effect()}, {instruction}"
+
         if remaining := {name: value for name, value in differing.items() if name not in undone}:
-            yield f"That line still differs from the stack, which has {_format_values(remaining)}"
+            yield f"The environment still differs from the stack, which has {_format_values(remaining)}"
 
     def _format_warning(self, deployment: str, instruction: str, lines: Sequence[str]) -> str:
-        effect = (
-            "would undo this change. If you make it"
-            if self.is_preview
-            else "will undo this change. To keep it"
-        )
-        return "\n".join([f"Warning: {deployment} {effect}, {instruction}:", *lines])
+        return "\n".join([f"Warning: {deployment} {self._describe_effect()}, {instruction}:", *lines])
+
+    def _describe_effect(self) -> str:
+        if self.is_preview:
+            return "would undo this change. If you make it"
+        return "will undo this change. To keep it"
 
 
 def describe_template_of_parent(stack: Stack) -> str:
@@ -225,4 +225,7 @@ def _select_differing(parameters: Mapping[str, str], overrides: Mapping[str, str
 
 
 def _format_values(parameters: Mapping[str, str]) -> str:
-    return format_command(*format_assignments(parameters.items()))
+    """Return the parameters as assignments. One that can hold a secret is only named."""
+    shown = [(name, value) for name, value in parameters.items() if name not in SECRET_PARAMETERS]
+    hidden = [f"another {name}" for name in parameters if name in SECRET_PARAMETERS]
+    return ", and ".join(filter(None, [format_command(*format_assignments(shown)), *hidden]))

@@ -18,6 +18,18 @@ def list_own_parameters(setting: object) -> set[str]:
     return set(_parse_own_parameters(setting))
 
 
+def locate_included_parameters(setting: object) -> dict[str, str]:
+    """Return the path of the included file for each parameter whose value sam takes from one."""
+    paths: dict[str, str] = {}
+    for item in _split_parameters(setting):
+        if isinstance(item, str) and item.startswith(values.FILE_SCHEME):
+            paths |= dict.fromkeys(resolve_overrides(item), item.removeprefix(values.FILE_SCHEME))
+        else:
+            for name in list_own_parameters(item):
+                paths.pop(name, None)
+    return paths
+
+
 def set_parameter(setting: object, name: str, value: str, *, may_add: bool) -> list[object]:
     """Return a list for ``parameter_overrides`` that sets this parameter.
 

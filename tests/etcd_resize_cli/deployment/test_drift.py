@@ -44,14 +44,15 @@ def describe(requested: dict[str, str], stack: str = "etcd", **options: str) -> 
 
 
 @pytest.mark.parametrize("options", [{"profile": "prod"}, {"config_env": "prod"}])
-def test_line_keeps_the_other_overrides_and_names_its_place(options: dict[str, str]) -> None:
+def test_warning_has_only_the_changed_items_and_names_their_place(options: dict[str, str]) -> None:
     (warning,) = describe({"ClusterSize": "5", "Tls": "off"}, **options)
     assert warning.splitlines() == [
         (
             "Warning: samconfig.toml also sets ClusterSize, so the next sam deploy will undo this change. To keep it,"
-            " commit this line as parameter_overrides in [prod.global.parameters] of samconfig.toml:"
+            " commit these items in parameter_overrides in [prod.global.parameters] of samconfig.toml, and keep the"
+            " others:"
         ),
-        'parameter_overrides = ["ClusterSize=5", "VolumeSize=20", "AutomaticReplacement=1-all"]',
+        '  "ClusterSize=5"',
     ]
     assert Path("samconfig.toml").read_text(encoding="utf-8") == SAMCONFIG
 
@@ -77,7 +78,21 @@ def test_unknown_profile_may_lead_to_the_account_of_any_environment() -> None:
 def test_earlier_change_that_is_not_committed_is_named() -> None:
     drift = Drift.from_update("etcd", BEFORE | {"ClusterSize": "5"}, {"VolumeSize": "40"})
     _, remark = drift.describe_for_samconfig(GlobalOptions(config_env="prod"), "eu-west-1")
-    assert remark == "That line still differs from the stack, which has ClusterSize=5"
+    assert remark == "The environment still differs from the stack, which has ClusterSize=5"
+
+
+@pytest.mark.parametrize(
+    "requested", [{"ClusterSize": "5"}, {"EtcdRelease": "https://new-token@example.com"}]
+)
+def test_warning_has_no_secret(requested: dict[str, str]) -> None:
+    Path("private.yaml").write_text("EtcdRelease: https://file-token@example.com", encoding="utf-8")
+    extend_shipped_file('parameter_overrides = ["ClusterSize=3", "file://private.yaml"]')
+    drift = Drift.from_update("etcd", BEFORE | {"EtcdRelease": "https://stack-token@example.com"}, requested)
+
+    output = "\n".join(drift.describe_for_samconfig(GlobalOptions(), "eu-west-1"))
+
+    assert "EtcdRelease" in output
+    assert "token" not in output
 
 
 def test_overrides_that_cannot_be_read_cause_a_warning_and_no_error() -> None:

@@ -70,6 +70,7 @@ def test_command_in_a_sentence_stays_on_one_line(command: str) -> None:
         "etcd-resize restore s3://bucket/a.db 'BaseUserData=first line\nsecond line of the value' Tls=off",
         'parameter_overrides = ["ClusterSize=5", "Tls=off", "VolumeSize=20"]',
         '      parameter_overrides: ["ClusterSize=5", "Tls=off", "VolumeSize=20"]',
+        r'  "EtcdOptions=\"max-txn-ops=1024 metrics=extensive\""',
         "```\nmake tools check test test-ci test-long\n```",
     ],
 )
