@@ -105,3 +105,14 @@ def test_unready_checkout_is_refused_with_all_reasons(checkout: Path) -> None:
     run_git(checkout, "commit", "--quiet", "--message", "test: a release")
     assert release.list_release_blockers(checkout) == []
     assert "- a change\n" in release.render_release_notes(checkout)
+
+
+def test_edited_samconfig_file_does_not_block_a_release(checkout: Path) -> None:
+    run_git(checkout, "add", "--all")
+    run_git(checkout, "commit", "--quiet", "--message", "test: a release")
+    blockers = release.list_release_blockers(checkout)
+
+    (checkout / "samconfig.toml").write_text("version = 0.1\n", encoding="utf-8")
+    run_git(checkout, "add", "--all")
+
+    assert release.list_release_blockers(checkout) == blockers
