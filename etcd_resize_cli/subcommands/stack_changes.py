@@ -64,8 +64,6 @@ def upload_and_deploy(
     changer, requested = service_roles.choose_service_role_and_prepare_stack(changer, requested)
 
     def upload_release() -> str:
-        next_step = "says what would change" if changer.dry_run else "creates or updates the stack"
-        changer.echo(f"{changer.name}: the release is uploaded, then CloudFormation {next_step}.")
         with report_if_interrupted(NOT_STARTED_NOTE):
             return uploads.upload_release(
                 changer.account,

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import posixpath
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -50,7 +49,7 @@ def upload_release(
         contents[key] = text.encode()
         urls[name] = _format_url(account, bucket, key)
 
-    _put_missing_objects(account, bucket, contents, echo)
+    _put_missing_objects(account, bucket, contents, "the release", echo)
     return urls[MAIN_TEMPLATE_NAME]
 
 
@@ -63,7 +62,7 @@ def upload_template(
     """
     bucket = ensure_upload_bucket(account, echo, role_prefix)
     key = _format_hashed_name(MAIN_TEMPLATE_NAME, template)
-    _put_missing_objects(account, bucket, {key: template.encode()}, echo)
+    _put_missing_objects(account, bucket, {key: template.encode()}, "the template", echo)
     return _format_url(account, bucket, key)
 
 
@@ -130,18 +129,30 @@ def _require_tls(account: Account, bucket: str, echo: Callable[[str], None]) -> 
 
 
 def _put_missing_objects(
-    account: Account, bucket: str, contents: Mapping[str, bytes], echo: Callable[[str], None]
+    account: Account,
+    bucket: str,
+    contents: Mapping[str, bytes],
+    description: str,
+    echo: Callable[[str], None],
 ) -> None:
-    """Upload the ``contents`` by key, in their order, except those that the bucket already has."""
+    """Upload the ``contents`` by key, in their order, except those that the bucket already has.
+
+    If anything is uploaded, print one line that has the ``description``.
+    """
     s3 = account.client("s3")
     location = {"Bucket": bucket, "ExpectedBucketOwner": account.account_id}
     lookups = {key: start_read(s3.head_object, **location, Key=key) for key in contents}
 
+    missing_keys = []
     for key, finish_lookup in lookups.items():
         try:
             finish_lookup()
         except ClientError as error:
             if get_error_code(error) not in NOT_FOUND_CODES:
                 raise
-            echo(f"uploading {posixpath.basename(key)}")
-            s3.put_object(**location, Key=key, Body=contents[key])
+            missing_keys.append(key)
+
+    if missing_keys:
+        echo(f"uploading {description} to the bucket {bucket}")
+    for key in missing_keys:
+        s3.put_object(**location, Key=key, Body=contents[key])

@@ -97,7 +97,7 @@ def test_deploy_warns_first_and_imports_the_revocation_list_of_an_intermediate_c
         )
         deploy = f"etcd-resize deploy {format_parameters(world, **parameters)}"
         assert "HeartbeatMilliseconds=250" in desk.run_commands([f"{deploy} --dry-run"])
-        assert "revocation list" in desk.deploy([deploy]).partition("the release is uploaded")[0]
+        assert "revocation list" in desk.deploy([deploy]).partition("CREATE_COMPLETE after")[0]
         new_urls = [f"https://{world.machines[0].address}:2379"]
         assert old.try_etcdctl("get", "key", endpoints=new_urls).returncode
         issue_certificate(desk.folder, "client", "ca", "extendedKeyUsage=clientAuth")

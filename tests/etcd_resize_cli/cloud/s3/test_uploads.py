@@ -29,6 +29,19 @@ def test_template_url_uses_the_s3_host_of_the_partition(tmp_path: Path, region: 
     assert url.startswith(f"https://{host}/etcd-resize-{ACCOUNT_ID}-{region}/")
 
 
+def test_upload_of_a_release_takes_one_line(tmp_path: Path) -> None:
+    for name in ("code.zip", *NESTED_TEMPLATE_NAMES, "template.yaml"):
+        (tmp_path / name).touch()
+    account = FakeAccount("eu-west-1")
+    bucket = f"etcd-resize-{ACCOUNT_ID}-eu-west-1"
+    account.s3.create_bucket({"Bucket": bucket})
+    lines: list[str] = []
+
+    upload_release(account.connect(), "etcd", tmp_path, lines.append)
+
+    assert lines == [f"uploading the release to the bucket {bucket}"]
+
+
 def test_two_stacks_share_no_file_and_use_no_folder_of_sam(tmp_path: Path) -> None:
     """``sam delete`` deletes the files that a stack's template names, and the folder that has a stack's name."""
     (tmp_path / "code.zip").touch()
