@@ -44,6 +44,7 @@ from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.command_line.tags import check_tags
 from etcd_resize_cli.confirmation.countdown import announce_risks, check_after_countdown
 from etcd_resize_cli.deployment import parameters, release_template, replacement, saved_changes
 from etcd_resize_cli.deployment.checks import changed_settings, preflight, user_resources
@@ -276,6 +277,7 @@ class StackChanger:
             self.echo(line)
 
     def _run_preflight(self, requested: Mapping[str, str], before: StackParameters) -> None:
+        check_tags(self.tags)
         networks.refuse_vpc_change(before, requested)
         existing_cluster.parse_options_parameter(StackParameters(requested))
         preflight.run_preflight_checks(

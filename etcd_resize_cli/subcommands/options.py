@@ -5,6 +5,8 @@ from __future__ import annotations
 import argparse
 
 from etcd_resize.model.recovery.preview import LEASE_POLICIES
+from etcd_resize_cli.command_line.tags import check_tags
+from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.parsers import parse_path
 
 
@@ -127,4 +129,9 @@ def _parse_tag(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
     if not (name and equals):
         raise argparse.ArgumentTypeError(f"{text!r} must have a name and a value, like team=databases")
+
+    try:
+        check_tags({name: value})
+    except CommandError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
     return name, value

@@ -259,7 +259,6 @@ def test_save_creates_an_environment_or_a_file(run: Run, file: Path, content: st
         ("", [], {"role": replace(ROLE, revision=1)}, "run etcd-resize role"),
         ("", [], {"stack": replace(STACK, status="UPDATE_IN_PROGRESS")}, "is changing the stack"),
         ("", ["vpc-2"], {"stack": STACK}, "vpc-2"),
-        ("", ["--tag", "a=\"b\" c='d' e=\\"], {}, "sam cannot read the tag"),
         ('parameter_overrides = "VpcId=vpc-1"\n', ["vpc-2"], {}, "has VpcId=vpc-1, and not vpc-2"),
         ("", ["--config-env", "a", "--stack", "my_stack"], {}, "cannot be the name of a stack"),
         ("", ["--config-env", "a", "--stack", "a" * 53], {}, "cannot be the name of a stack"),
