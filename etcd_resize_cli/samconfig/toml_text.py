@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import tomllib
 from collections.abc import Sequence
 from difflib import SequenceMatcher
@@ -12,9 +11,6 @@ import tomlkit
 from tomlkit.items import Array, InlineTable, String
 
 from etcd_resize_cli.samconfig.values import UnquotedScalar
-
-_ITEM_INDENTATION_PATTERN = re.compile(r"\n([ \t]*)[^\s\]]")
-"""The indentation of a line in a list, unless the line only closes the list."""
 
 
 def parse_document(text: str) -> dict[str, Any]:
@@ -88,17 +84,19 @@ def _update_array(array: Array, old_items: list[object], new_items: list[object]
             array[index] = new_items[index]
 
     for index in range(position, position + added_count):
-        _insert_item(array, index, new_items[index])
+        array.insert(index, new_items[index])
+
+    # Beside a comment, tomlkit can omit a comma or put an item into the comment. A new layout keeps the comments.
+    if not _has_items(array.as_string(), new_items):
+        array.multiline(multiline=True)
 
 
-def _insert_item(array: Array, index: int, item: object) -> None:
-    """Insert an item into a list, in the layout of the other items."""
-    indentations = _ITEM_INDENTATION_PATTERN.findall(array.as_string())
-    if indentations and index == len(array):
-        # Unlike insert, this method adds the missing comma to an item that is followed by a comment line.
-        array.add_line(item, indent=indentations[0])
-    else:
-        array.insert(index, item)
+def _has_items(notation: str, items: list[object]) -> bool:
+    """Return whether a text is a valid list with these items."""
+    try:
+        return parse_document(f"items = {notation}") == {"items": items}
+    except tomllib.TOMLDecodeError:
+        return False
 
 
 def _restore_trailing_comments(original: str, edited: str) -> str:

@@ -24,6 +24,7 @@ from etcd_resize_cli.samconfig import toml_text, values
 from etcd_resize_cli.samconfig.files import (
     OVERRIDES_KEY,
     SECTIONS,
+    TAGS_KEY,
     Environment,
     find_default_file,
     read_environments,
@@ -193,7 +194,8 @@ def list_removed_keys(changes: Settings) -> list[str]:
 def save_settings(file: Path, name: str, changes: Settings) -> None:
     """Write settings into an environment of a TOML file, which need not exist. An empty string removes a setting.
 
-    The file is replaced atomically. Raise CommandError, and leave it unchanged, if its layout cannot be preserved.
+    The file is replaced atomically. Raise CommandError, and leave it unchanged, if its layout cannot be preserved, or
+    if the parameters or tags that it lacked have been added in the meantime.
     """
 
     def add_settings(text: str) -> str:
@@ -206,7 +208,18 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
         return text
 
     with _lock_file(file):
+        _require_missing_lists(file, name, changes)
         _edit_file(file, add_settings, advice="leave out --save, and copy the settings")
+
+
+def _require_missing_lists(file: Path, name: str, changes: Settings) -> None:
+    """Raise CommandError if the changes would replace the parameters or the tags of an environment."""
+    environment = read_environments(file).get(name) if file.exists() else None
+    for key in (OVERRIDES_KEY, TAGS_KEY):
+        if key in changes and has_setting(environment, key):
+            raise CommandError(
+                f"nothing was saved, because {file} has gained {key} since this command began: run it again"
+            )
 
 
 @contextmanager

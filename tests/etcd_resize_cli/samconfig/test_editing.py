@@ -24,12 +24,13 @@ LAYOUTS = {
         'parameter_overrides = [  # a\n  "A=2",  # b\n  # c\n  \'B=1\',  # d\n  "C=3",\n]  # e\n'
     ),
     'parameter_overrides = [\n  "B=1",\n  "A=1"  # a\n]\n': (
-        'parameter_overrides = [\n  "B=1",\n  "A=2",  # a\n  "C=3",\n]\n'
+        'parameter_overrides = [\n  "B=1",\n  "A=2",  # a\n  "C=3"\n]\n'
     ),
     'parameter_overrides = [\n\t"A=1"\n\t# "Tls=off"\n]\n': (
-        'parameter_overrides = [\n\t"A=2",\n\t# "Tls=off"\n\t"C=3",\n]\n'
+        'parameter_overrides = [\n    "A=2",\n    # "Tls=off"\n    "C=3",\n]\n'
     ),
-    "parameter_overrides = [\n  # a\n]\n": 'parameter_overrides = [\n  # a\n  "A=2",\n  "C=3",\n]\n',
+    'parameter_overrides = ["A=1",  # a\n]\n': 'parameter_overrides = ["A=2",  # a\n    "C=3",\n]\n',
+    "parameter_overrides = [\n  # a\n]\n": 'parameter_overrides = [\n  # a\n  "A=2",\n  "C=3"\n]\n',
     'parameter_overrides = [\n  "A=1 B=1",  # a\n  "D=1 E=1",  # b\n]\n': (
         'parameter_overrides = [\n  "A=2",  # a\n  "B=1",\n  "D=1 E=1",  # b\n  "C=3",\n]\n'
     ),
@@ -124,6 +125,15 @@ def test_environment_that_was_removed_meanwhile_is_not_added_again() -> None:
 
     with pytest.raises(CommandError, match="no longer has the environment default"):
         save(environment, {"A": "1"})
+
+
+def test_list_that_was_added_meanwhile_is_not_replaced() -> None:
+    write_environment('parameter_overrides = ["A=1"]\n')
+
+    with pytest.raises(CommandError, match="has gained parameter_overrides"):
+        writer.save_settings(FILE, "default", {OVERRIDES_KEY: ["B=1"]})
+
+    assert read_environments(FILE)["default"].parse_overrides() == {"A": "1"}
 
 
 def save_repeatedly(environment: Environment, names: list[str], barrier: Barrier) -> None:
