@@ -13,10 +13,9 @@ from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deletion.saved_data import Recreation
 from etcd_resize_cli.deployment import release_template, saved_changes
 from etcd_resize_cli.deployment.earlier_stacks import DELETED_STACK_PAGE, is_snapshot_of_same_name
-from etcd_resize_cli.deployment.save_plans import StackValues
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection
-from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, Environment
+from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.terminal.output import print_text
 
@@ -26,7 +25,7 @@ JOINING_PARAMETERS = ("ExistingEndpoints", "ExistingTlsBucketKey")
 
 
 def save_parameters(account: Account, recreation: Recreation, options: GlobalOptions) -> None:
-    """Add the parameters and tags that they lack to the environments that deploy the stack, and print the result.
+    """Add the stack's parameters and tags to each of its environments that lacks them, and print the result.
 
     A failed creation saves nothing, because the user may already have corrected the file for the next attempt.
     """
@@ -34,20 +33,14 @@ def save_parameters(account: Account, recreation: Recreation, options: GlobalOpt
     if stack.kind.is_foreign or not _had_cluster(recreation):
         return
 
-    parameters = select_parameters(recreation)
-    defaults = release_template.get_parameter_defaults()
-    tags = StackValues(others=saved_changes.get_own_tags(stack))
-
+    others = {OVERRIDES_KEY: select_parameters(recreation), TAGS_KEY: saved_changes.get_own_tags(stack)}
     for environment in saved_changes.find_proven_environments(stack, options, account.region):
         # An earlier snapshot of this stack would silently bring back old data.
         listed_snapshot = _read_parameters(environment).restore_from
         is_outdated = recreation.snapshot and is_snapshot_of_same_name(account, stack.name, listed_snapshot)
         asked = {RESTORE_PARAMETER: recreation.snapshot} if is_outdated else {}
 
-        report = saved_changes.save_values(
-            environment, StackValues(asked, parameters, defaults), tags, options
-        )
-        report.show(print_text)
+        saved_changes.save_in_environment(environment, asked, others=others, options=options).show(print_text)
 
     # The file is read again, so that the advice also holds if it could not be edited.
     for environment in _list_used_environments(stack, options, account.region):

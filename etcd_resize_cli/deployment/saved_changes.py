@@ -21,10 +21,9 @@ from etcd_resize_cli.deployment.save_plans import SavePlan, StackValues, plan_sa
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import baseline, editing, selection, values, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment, read_environments
+from etcd_resize_cli.stack_parameters import SECRET_PARAMETERS
 from etcd_resize_cli.terminal.output import print_to_stderr
 
-SECRET_PARAMETERS = ("BaseUserData", "EtcdRelease")
-"""The parameters whose values are never printed, because they can hold a secret."""
 NEVER_ADDED_PATTERN = re.compile(r"BaseUserData|EtcdRelease|RestoreFrom|RestoreLeases|Members|Replace\d+")
 """The parameters that are updated where the file lists them, but never added.
 
@@ -64,20 +63,18 @@ def save_change(
     A value that the run was asked for is saved even if the stack already had it, because the file may still have an
     older one. A creation also adds those of the stack's other values that the file lacks.
     """
-    parameters = StackValues(asked)
-    tags = StackValues(asked_tags)
+    others: dict[str, Mapping[str, str]] = {}
     if not before.parameters:
+        others[OVERRIDES_KEY] = {**release_template.get_parameter_defaults(), **after.parameters}
+        others[TAGS_KEY] = get_own_tags(after)
+
         # After a failed attempt, the snapshot is no argument anymore. Another one in the file would restore old data.
         if after.parameters.restore_from not in {"", "off"}:
             asked = {**asked, "RestoreFrom": after.parameters.restore_from}
 
-        defaults = release_template.get_parameter_defaults()
-        parameters = StackValues(asked, {**defaults, **after.parameters}, defaults)
-        tags = StackValues(asked_tags, get_own_tags(after))
-
     previous_role = before.options.get("RoleARN", "")
     return {
-        environment.name: save_values(environment, parameters, tags, options)
+        environment.name: save_in_environment(environment, asked, asked_tags, others=others, options=options)
         for environment in find_proven_environments(after, options, region, previous_role=previous_role)
     }
 
@@ -85,71 +82,6 @@ def save_change(
 def get_own_tags(stack: Stack) -> dict[str, str]:
     """Return the stack's tags without those that AWS sets."""
     return {name: value for name, value in parse_tags(stack.options).items() if not name.startswith("aws:")}
-
-
-def save_values(
-    environment: Environment, parameters: StackValues, tags: StackValues, options: GlobalOptions
-) -> SaveReport:
-    """Save the values that ``plan_save`` allows in an environment, and report those of the file that stay."""
-    plans = {}
-    notes: list[str] = []
-    warnings: list[str] = []
-
-    for key, offered in ((OVERRIDES_KEY, parameters), (TAGS_KEY, tags)):
-        try:
-            listed = baseline.parse_values(environment, key)
-        except CommandError:  # The attempt to write the values reports this error.
-            listed = initial = {}
-        else:
-            initial = (
-                listed if options.baseline is None else options.baseline.get((environment.name, key), {})
-            )
-
-        plans[key] = plan_save(offered, listed, initial, are_parameters=key == OVERRIDES_KEY)
-        notes.extend(_describe_differences(environment, key, plans[key], listed))
-        warnings.extend(_describe_conflicts(environment, key, plans[key], listed))
-
-    report = save_in_environment(environment, plans[OVERRIDES_KEY].writes, plans[TAGS_KEY].writes)
-    _update_baseline(environment, plans, options)
-    return SaveReport((*report.notes, *notes), (*report.warnings, *warnings))
-
-
-def _update_baseline(environment: Environment, plans: Mapping[str, SavePlan], options: GlobalOptions) -> None:
-    """Record the values that have reached the file, so that the next step of this run can replace them again."""
-    if options.baseline is None:
-        return
-
-    current = baseline.read_baseline(options, environment.get_text("stack_name"))
-    for key, plan in plans.items():
-        location = (environment.name, key)
-        saved = plan.writes.items() & current.get(location, {}).items()
-        options.baseline.setdefault(location, {}).update(saved)
-
-
-def _describe_differences(
-    environment: Environment, key: str, plan: SavePlan, listed: Mapping[str, str]
-) -> Iterator[str]:
-    """Yield the notes on the stack's values that the file does not get, because the run was not asked to save them."""
-    if plan.differences:
-        differences = _format_differences(key, plan.differences, listed)
-        yield f"Note: {_describe_environment(environment)} keeps values that differ from the stack's: {differences}"
-
-    if plan.withheld:
-        yield (
-            f"Not saved in {environment.file}, which describes another network or other clients:"
-            f" {', '.join(plan.withheld)}"
-        )
-
-
-def _describe_conflicts(
-    environment: Environment, key: str, plan: SavePlan, listed: Mapping[str, str]
-) -> Iterator[str]:
-    """Yield a warning if values are not saved because the user or another run has changed them in the file."""
-    if plan.conflicts:
-        yield (
-            f"Warning: {_describe_environment(environment)} has changed since this command began, so it keeps its"
-            f" values: {_format_differences(key, plan.conflicts, listed)}. Check them before the next deployment."
-        )
 
 
 def find_proven_environments(
@@ -197,35 +129,104 @@ def _deploys_stack(
 
 
 def save_in_environment(
-    environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str] | None = None
+    environment: Environment,
+    parameters: Mapping[str, str],
+    tags: Mapping[str, str] | None = None,
+    *,
+    others: Mapping[str, Mapping[str, str]] | None = None,
+    options: GlobalOptions | None = None,
 ) -> SaveReport:
-    """Write those of the parameters and tags that an environment lacks, or sets to another value.
+    """Save the parameters and tags that the run was asked to change, as far as ``plan_save`` allows.
 
-    The environment must come from ``find_proven_environments``. ``AutomaticReplacement`` is never written, and the
-    parameters of ``NEVER_ADDED_PATTERN`` are only updated. The report names those that are left out.
+    The environment must come from ``find_proven_environments``. ``others`` holds the stack's other values by the name
+    of their setting. These are only added. ``options`` has the values with which the run began.
     """
+    tags = tags or {}
+    others = others or {}
+    defaults = release_template.get_parameter_defaults() if others else {}
+    offered = {
+        OVERRIDES_KEY: StackValues(parameters, others.get(OVERRIDES_KEY, {}), defaults),
+        TAGS_KEY: StackValues(tags, others.get(TAGS_KEY, {})),
+    }
+
     try:
         with writer.lock_environment(environment) as current:
-            return _save_in_locked_environment(current, parameters, tags)
+            return _plan_and_save(current, offered, options or GlobalOptions())
     except CommandError as error:
-        names = _format_names(parameters, tags or {})
+        names = _format_names(parameters, tags) or "the stack's values"
         return SaveReport(warnings=(f"Warning: {error}\nCheck that the next sam deploy keeps {names}",))
 
 
-def _save_in_locked_environment(
-    environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str] | None
+def _plan_and_save(
+    environment: Environment, offered: Mapping[str, StackValues], options: GlobalOptions
 ) -> SaveReport:
-    """Decide which values to write, and write them. Raise CommandError if the environment cannot be parsed."""
+    """Save values in a locked environment, and report those that stay. Raise CommandError if it cannot be parsed."""
+    plans = {}
+    notes: list[str] = []
+    warnings: list[str] = []
+
+    for key, stack_values in offered.items():
+        is_needed = stack_values.asked or stack_values.others
+        listed = baseline.parse_values(environment, key) if is_needed else {}
+        initial = listed if options.baseline is None else options.baseline.get((environment.name, key), {})
+
+        plans[key] = plan_save(stack_values, listed, initial, are_parameters=key == OVERRIDES_KEY)
+        notes.extend(_describe_differences(environment, key, plans[key], listed))
+        warnings.extend(_describe_conflicts(environment, key, plans[key], listed))
+
+    report = _save_in_locked_environment(environment, plans[OVERRIDES_KEY].writes, plans[TAGS_KEY].writes)
+    _update_baseline(environment, plans, options)
+    return SaveReport((*report.notes, *notes), (*report.warnings, *warnings))
+
+
+def _update_baseline(environment: Environment, plans: Mapping[str, SavePlan], options: GlobalOptions) -> None:
+    """Record the values that have reached the file, so that the next step of this run can replace them again."""
+    if options.baseline is None:
+        return
+
+    current = baseline.read_baseline(options, environment.get_text("stack_name"))
+    for key, plan in plans.items():
+        location = (environment.name, key)
+        saved = plan.writes.items() & current.get(location, {}).items()
+        options.baseline.setdefault(location, {}).update(saved)
+
+
+def _describe_differences(
+    environment: Environment, key: str, plan: SavePlan, listed: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield the notes on the stack's values that the file does not get, because the run was not asked to save them."""
+    if plan.differences:
+        differences = _format_differences(key, plan.differences, listed)
+        yield f"Note: {_describe_environment(environment)} keeps values that differ from the stack's: {differences}"
+
+    if plan.withheld:
+        yield (
+            f"Not saved in {environment.file}, which describes another network or other clients:"
+            f" {', '.join(plan.withheld)}"
+        )
+
+
+def _describe_conflicts(
+    environment: Environment, key: str, plan: SavePlan, listed: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield a warning if values are not saved because the user or another run has changed them in the file."""
+    if plan.conflicts:
+        yield (
+            f"Warning: {_describe_environment(environment)} has changed since this command began, so it keeps its"
+            f" values: {_format_differences(key, plan.conflicts, listed)}. Check them before the next deployment."
+        )
+
+
+def _save_in_locked_environment(
+    environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str]
+) -> SaveReport:
+    """Write the planned values, and name the parameters that ``_may_write`` leaves out."""
     listed = environment.parse_overrides() if parameters else {}
     own_names = environment.parse_setting(OVERRIDES_KEY, editing.list_own_parameters) if listed else set()
-    listed_tags = environment.parse_setting(TAGS_KEY, values.parse_tags) if tags else {}
 
-    differing = {name: value for name, value in parameters.items() if listed.get(name) != value}
-    omitted = [name for name in differing if not _may_write(name, own_names)]
-    new_parameters = {name: value for name, value in differing.items() if name not in omitted}
-    new_tags = {name: value for name, value in (tags or {}).items() if listed_tags.get(name) != value}
-
-    report = _write_values(environment, new_parameters, new_tags)
+    omitted = [name for name in parameters if not _may_write(name, own_names)]
+    new_parameters = {name: value for name, value in parameters.items() if name not in omitted}
+    report = _write_values(environment, new_parameters, tags)
 
     notes = list(report.notes)
     warnings = list(report.warnings)
