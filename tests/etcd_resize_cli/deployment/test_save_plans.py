@@ -37,12 +37,6 @@ def cluster() -> SimulatedCluster:
     return cluster
 
 
-@pytest.fixture
-def _snapshot(account: FakeAccount) -> None:
-    account.s3.buckets["bucket"] = account.region
-    account.s3.add_object("bucket", "last.db", b"data")
-
-
 def format_environment(name: str = "default", settings: str = PROOF, **parameters: str) -> str:
     items = json.dumps([f"{key}={value}" for key, value in parameters.items()])
     return f'[{name}.deploy.parameters]\nstack_name = "etcd"\n{settings}parameter_overrides = {items}\n'
@@ -78,14 +72,14 @@ def test_deployment_of_one_environment_saves_only_its_arguments_in_the_other(
     cluster: SimulatedCluster,
 ) -> None:
     other = format_environment("other", f'{PROOF}tags = ["team=b"]\n', VolumeSize="40")
-    chosen = format_environment("ci", f'{PROOF}tags = ["team=a"]\n', VolumeSize="30", RestartMembers="on")
+    chosen = format_environment("ci", f'{PROOF}tags = ["team=a"]\n', VolumeSize="30")
     write_file(chosen, other)
 
-    run(cluster.account, "deploy --config-env ci SnapshotRetentionDays=400")
+    run(cluster.account, "deploy --config-env ci ClusterSize=2")
 
     assert cluster.stack.parameters["VolumeSize"] == "30"
     assert {"Key": "team", "Value": "a"} in cluster.stack.details["Tags"]
-    assert read_parameters("other") == {"VolumeSize": "40", "SnapshotRetentionDays": "400"}
+    assert read_parameters("other") == {"VolumeSize": "40", "ClusterSize": "2"}
     assert "team=b" in FILE.read_text(encoding="utf-8")
 
 
@@ -210,7 +204,6 @@ def test_creation_does_not_add_the_range_of_the_vpc_to_a_file_without_tls(accoun
     assert "ClientCidr" not in read_parameters()
 
 
-@pytest.mark.usefixtures("_snapshot")
 def test_restore_creates_the_stack_of_the_chosen_environment(account: FakeAccount) -> None:
     listed = {"ClusterSize": "5", "ClientCidr": NARROW_RANGE, "RestoreFrom": "s3://bucket/old.db"}
     listed |= {"ExistingEndpoints": "https://10.0.0.5:2379", "ExistingTlsBucketKey": "bucket/ca.pem"}
@@ -229,7 +222,6 @@ def test_restore_creates_the_stack_of_the_chosen_environment(account: FakeAccoun
     assert "ExistingEndpoints https://10.0.0.5:2379 (stack: '')" in output
 
 
-@pytest.mark.usefixtures("_snapshot")
 @pytest.mark.parametrize(
     "settings",
     [PROOF.replace(REGION, "ap-south-1"), PROOF.replace(ACCOUNT_ID, "222222222222"), 'profile = "other"\n'],
@@ -247,13 +239,14 @@ def test_restore_in_another_region_or_account_ignores_the_environment(
 
 
 def test_parameters_of_a_copy_win_over_the_environment_and_do_not_replace_its_values(
-    account: FakeAccount,
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = f"{ACCOUNT_ID}/us-east-1/etcd/"
     account.s3.buckets["copies"] = account.region
     account.s3.add_object("copies", f"{folder}snapshots/20270104T140000Z-r1-etcd-1.db", b"data")
     account.s3.add_object("copies", f"{folder}parameters.json", b'{"VolumeSize": "40"}')
     write_file(format_environment(VolumeSize="77", ClusterSize="1"))
+    monkeypatch.setattr("etcd_resize_cli.cloud.s3.snapshots.open_snapshot", lambda *_: None)
 
     output = run(account, "restore s3://copies --config-env default")
 
