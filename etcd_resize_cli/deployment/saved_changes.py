@@ -5,7 +5,6 @@ The stack has already changed when these functions run. They therefore report a 
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
@@ -19,7 +18,7 @@ from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.save_plans import SavePlan, StackValues, plan_save
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.samconfig import baseline, editing, selection, values, writer
+from etcd_resize_cli.samconfig import baseline, editing, instructions, selection, writer
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment, read_environments
 from etcd_resize_cli.stack_parameters import SECRET_PARAMETERS
 from etcd_resize_cli.terminal.output import print_to_stderr
@@ -281,6 +280,7 @@ def _write_values(
             changes = _format_changes(environment, saved_parameters, saved_tags)
             writer.save_edits(environment, edits)
             notes.append(f"Saved in {_describe_environment(environment)}: {changes}")
+            notes.extend(instructions.describe_overridden_values(environment, saved_parameters))
         except CommandError as error:
             warnings.append(f"Warning: this command could not save {names}: {error}")
             warnings.extend(_describe_manual_edits(environment, saved_parameters, saved_tags))
@@ -298,28 +298,19 @@ def _write_values(
 def _describe_manual_edits(
     environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield the lines that the user must put into a file that the command cannot edit."""
+    """Yield the items that the user must put into a file that the command cannot edit."""
     if parameters:
         listed = environment.parse_overrides()
         if undone := [name for name in parameters if name in listed]:
             risk = f"also sets {', '.join(undone)}, so the next sam deploy"
         else:
             risk = f"lacks {', '.join(parameters)}, so sam deploy --guided"
-        yield (
-            f"Warning: {environment.file} {risk} will undo this change. To keep it, commit this line as"
-            f" {environment.describe_location(OVERRIDES_KEY)}:\n"
-            f"{environment.format_overrides_line({**listed, **parameters})}"
-        )
+        instruction = instructions.describe_parameters_to_commit(environment, parameters)
+        yield f"Warning: {environment.file} {risk} will undo this change. To keep it, {instruction}"
 
     if tags:
-        all_tags = {**environment.parse_setting(TAGS_KEY, values.parse_tags), **tags}
-        separator = " =" if environment.file.suffix == ".toml" else ":"
-        with suppress(CommandError):  # The previous warning has named the tags.
-            items = json.dumps(writer.format_tags(all_tags), ensure_ascii=False)
-            yield (
-                "Warning: the next sam deploy will undo the change of the tags. To keep it, commit this line as"
-                f" {environment.describe_location(TAGS_KEY)}:\n{environment.indentation}{TAGS_KEY}{separator} {items}"
-            )
+        instruction = instructions.describe_tags_to_commit(environment, tags)
+        yield f"Warning: the next sam deploy will undo the change of the tags. To keep it, {instruction}"
 
 
 def _describe_environment(environment: Environment) -> str:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import math
 import os.path
 import re
 import tomllib
@@ -47,8 +45,6 @@ class Environment:
     name: str
     sections: Mapping[str, Mapping[str, object]]
     """The settings in each of ``SECTIONS``."""
-    indentation: str = ""
-    """The spaces before ``parameter_overrides`` in the file."""
 
     def get_setting(self, key: str) -> object:
         """Return a setting as the file has it, or None if it is absent."""
@@ -73,14 +69,6 @@ class Environment:
         """Return the name of a setting, with its section and its file."""
         return f"{key} in [{self.name}.{self.find_section(key)}.parameters] of {self.file}"
 
-    def format_overrides_line(self, parameters: Mapping[str, str]) -> str:
-        """Return the line that sets these parameters in the file."""
-        items = values.format_overrides(parameters)
-        if self.file.suffix == ".toml":  # A JSON list of strings is valid TOML.
-            return f"{self.indentation}{OVERRIDES_KEY} = {json.dumps(items, ensure_ascii=False)}"
-        sequence = yaml.safe_dump(items, default_flow_style=True, default_style='"', width=math.inf)
-        return f"{self.indentation}{OVERRIDES_KEY}: {sequence.rstrip()}"
-
     def find_section(self, key: str) -> str:
         """Return the section from which sam takes a setting, or ``deploy`` if the setting is absent."""
         return next((name for name in reversed(SECTIONS) if key in self.sections[name]), SECTIONS[-1])
@@ -95,14 +83,12 @@ def find_default_file() -> Path | None:
 def read_environments(file: Path) -> dict[str, Environment]:
     """Return the environments of a samconfig file by name. Raise CommandError if the file cannot be read."""
     try:
-        text, document = _read_document(file)
-        indentation = re.search(rf"^ *(?={OVERRIDES_KEY})", text, re.MULTILINE)
+        _, document = _read_document(file)
         return {
             str(name): Environment(
                 file,
                 str(name),
                 {section: _get_mapping(document, name, section, "parameters") for section in SECTIONS},
-                indentation[0] if indentation else "",
             )
             for name, content in _get_mapping(document).items()
             if isinstance(content, Mapping)

@@ -30,7 +30,7 @@ from etcd_resize_cli.diagnosis import actions
 from etcd_resize_cli.diagnosis.output import prefixes
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.messages import client_advice, confirmation
-from etcd_resize_cli.samconfig import files, values
+from etcd_resize_cli.samconfig import files, instructions
 from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.parsers import load_subcommand
 from etcd_resize_cli.terminal.console import create_console
@@ -116,10 +116,12 @@ def test_patroni_and_kubeadm_read_the_printed_settings(user: str, password: str,
 @MANY_EXAMPLES
 @given(value=TEXTS)
 def test_line_for_samconfig_is_read_back(value: str) -> None:
-    line = files.Environment(Path("samconfig.yaml"), "default", {}).format_overrides_line({"Name": value})
-    assert yaml.safe_load(show_message(line)) == {
-        files.OVERRIDES_KEY: values.format_overrides({"Name": value})
-    }
+    sections = {"global": {}, "deploy": {files.OVERRIDES_KEY: {"Name": "old"}}}
+    environment = files.Environment(Path("samconfig.yaml"), "default", sections)
+
+    _, line = instructions.describe_parameters_to_commit(environment, {"Name": value}).split("\n")
+
+    assert yaml.safe_load(show_message(line)) == {"Name": value}
 
 
 @MANY_EXAMPLES

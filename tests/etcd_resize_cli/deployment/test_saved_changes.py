@@ -187,7 +187,7 @@ def test_no_file_is_created(cluster: SimulatedCluster) -> None:
 
 
 @pytest.mark.parametrize("obstacle", ["read-only", "byte order mark", "not a TOML file"])
-def test_file_that_cannot_be_edited_gets_the_line(cluster: SimulatedCluster, obstacle: str) -> None:
+def test_file_that_cannot_be_edited_gets_the_changed_items(cluster: SimulatedCluster, obstacle: str) -> None:
     file = FILE
     if obstacle == "read-only":
         write_environment(LISTED)
@@ -204,7 +204,8 @@ def test_file_that_cannot_be_edited_gets_the_line(cluster: SimulatedCluster, obs
 
     assert file.read_bytes() == content
     assert obstacle in output
-    assert output.count(f'["ClusterSize=2", "VpcId={VPC}"]\n') == 1
+    assert output.count('keep the others:\n  "ClusterSize=2"\n') == 1
+    assert f"VpcId={VPC}" not in output
     assert '["team=a"]\n' in output
 
 
@@ -241,6 +242,29 @@ def test_secret_of_an_included_file_is_neither_saved_nor_printed() -> None:
     assert read_parameters() == {"BaseUserData": "old", "ClusterSize": "3"}
     assert "includes a file that sets BaseUserData" in report.warnings[0]
     assert "hunter2" not in f"{report}{FILE.read_bytes()}{included.read_bytes()}"
+
+
+def test_first_override_of_an_included_value_is_named() -> None:
+    Path("shared.yaml").write_text("ClusterSize: 1\n", encoding="utf-8")
+    write_environment('parameter_overrides = "file://shared.yaml"')
+
+    first = save({"ClusterSize": "3", "VolumeSize": "30"})
+    second = save({"ClusterSize": "5"})
+
+    assert "now overrides ClusterSize of the included file shared.yaml." in first.notes[1]
+    assert second.notes == (f"{SAVED}ClusterSize 3 → 5",)
+
+
+def test_items_to_commit_have_no_secret() -> None:
+    Path("private.yaml").write_text("EtcdRelease: hunter1\nClusterSize: 1\n", encoding="utf-8")
+    write_environment('parameter_overrides = ["BaseUserData=hunter2", "file://private.yaml"]')
+    FILE.chmod(0o444)
+
+    output = "\n".join(save({"BaseUserData": "hunter3", "ClusterSize": "3"}).warnings)
+
+    assert ':\n  "ClusterSize=3"\nAlso change BaseUserData' in output
+    assert "The included file private.yaml sets ClusterSize." in output
+    assert "hunter" not in output
 
 
 def test_value_without_a_notation_does_not_keep_the_others_from_being_saved() -> None:

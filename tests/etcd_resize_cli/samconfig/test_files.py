@@ -13,7 +13,7 @@ import pytest
 
 from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.samconfig import values
+from etcd_resize_cli.samconfig import instructions, values
 from etcd_resize_cli.samconfig.files import (
     Environment,
     find_default_file,
@@ -230,15 +230,13 @@ def test_sam_reads_the_values_of_a_pasted_line(tmp_path: Path) -> None:
     generated = [generate_text(generator) for _ in range(60)]
     pasted, wanted = [], []
     for number, value in enumerate([*usual, *generated]):
-        for suffix, old_line in (
-            (".toml", "parameter_overrides = []"),
-            (".yml", "      parameter_overrides:"),
-        ):
+        for suffix, indentation in ((".toml", ""), (".yml", "    ")):
             file, parameters = tmp_path / f"{number}{suffix}", {"A": value, "B": "2"}
-            line = write_environment(file, old_line).format_overrides_line(parameters)
-            pasted.append(write_environment(file, line))
-            # sam keeps the stack's value of a parameter that the line omits.
-            is_omitted = "\\" in value and "A=" not in line
+            instruction = instructions.describe_parameters_to_commit(write_environment(file, ""), parameters)
+            line = instruction.split("\n")[1]
+            pasted.append(write_environment(file, indentation + line))
+            # A value without a notation is only named.
+            is_omitted = "\\" in value and "Also change A" in instruction
             wanted.append({"B": "2"} if is_omitted else parameters)
     assert [settings["parameter_overrides"] for settings in ask_sam(tmp_path, pasted)] == wanted
 
