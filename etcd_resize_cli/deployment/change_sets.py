@@ -451,7 +451,7 @@ class StackChanger:
                 self._save_in_samconfig(stack, stack, requested, self.tags)
                 self._set_termination_protection(stack)
                 self._print_samconfig_note(stack, drift, template)
-                return stack
+                return None if self.dry_run else stack
             raise UpdateError(
                 explain_failures(self.account, failures, kind=pending_stack.kind) or reason
             ) from error

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.cloudformation.stored_settings import parse_stored_settings
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize_cli import release_files
@@ -33,7 +34,7 @@ REMEDY = "To replace all members in the same deployment, set Members=green in th
 def build_stack(**parameters: str) -> Stack:
     """Return a stack of three members that has these parameters, and otherwise the defaults."""
     values = StackParameters(release_template.get_parameter_defaults()) | parameters
-    return Stack("etcd", "stack-id", "UPDATE_COMPLETE", values, {"ReplaceAll": "Members=green"})
+    return Stack("etcd", "stack-id", StackStatus.UPDATE_COMPLETE, values, {"ReplaceAll": "Members=green"})
 
 
 @pytest.fixture(scope="module")
@@ -127,7 +128,7 @@ def test_only_the_preview_of_an_environment_names_an_unlisted_parameter(
     changer = StackChanger(
         cluster.account.connect(), "etcd", create_console(), dry_run=True, command_line=command_line
     )
-    changer.deploy(lambda: "https://template", {}, TEMPLATE_DEFAULTS)
+    assert changer.deploy(lambda: "https://template", {}, TEMPLATE_DEFAULTS) is None
 
     # The simulated stack has Tls=off, which is not the default.
     assert ("Tls=off" in "".join(capsys.readouterr())) == bool(environment)
