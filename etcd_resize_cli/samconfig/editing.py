@@ -104,9 +104,9 @@ def _split_parameters(setting: object) -> Iterator[object]:
             if name == values.INCLUDE_KEY:
                 yield from _split_parameters(value)
             else:
-                # A table can hold a value for which a string has no notation.
                 entry = {name: value}
-                yield from values.format_overrides(_parse_own_parameters(entry)) or [entry]
+                items = values.format_overrides(_parse_own_parameters(entry))
+                yield items[0] if items else entry  # A string has no notation for some values of a table.
     else:
         yield from values.format_overrides(_parse_own_parameters(setting))
 
