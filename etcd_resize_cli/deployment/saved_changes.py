@@ -319,7 +319,7 @@ def _describe_environment(environment: Environment) -> str:
 
 def _format_changes(environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str]) -> str:
     """Join the old and the new values of a save. A parameter that can hold a secret is only named."""
-    changes = []
+    changes: list[str] = []
     for key, new_values in ((OVERRIDES_KEY, parameters), (TAGS_KEY, tags)):
         old_values = baseline.list_values(environment, key)
         changes += _format_value_pairs(key, "{name} {listed} → {stack}", new_values, old_values)
