@@ -159,8 +159,20 @@ def test_pipeline_creates_resizes_replaces_and_reverts_without_a_clone(
     deploy_commit(desk, "prod")
     assert prod.fingerprint_machines() == prod_machines
 
+    commit_change(desk, "t4g.small", "t4g.medium")
+    assert re.search(
+        r"still run with old settings: payments-prod-1.*Members=green", preview_commit(desk, "prod")
+    )
+    desk.run_verbatim(revert_commands)
+
+    commit_change(desk, "'EtcdOptions=", "# 'EtcdOptions=")
+    assert re.search(r"the file does not list: .EtcdOptions=max-txn-ops", preview_commit(desk, "prod"))
+    desk.run_verbatim(revert_commands)
+
     commit_change(desk, *read_documented_change())
-    assert "replaced: payments-prod-1\n" in preview_commit(desk, "prod")
+    preview = preview_commit(desk, "prod")
+    assert "replaced: payments-prod-1\n" in preview
+    assert "no member runs with old settings" in preview
     assert prod.fingerprint_machines() == prod_machines
     deploy_commit(desk, "prod")
     assert list_instance_types(prod) == ["t4g.medium"]
