@@ -184,7 +184,8 @@ def test_pipeline_creates_resizes_replaces_and_reverts_without_a_clone(
     assert "blue" in desk.run_verbatim(["etcd-resize etcdctl --config-env prod get /color"])
 
     # sam deploys the same file from elsewhere, under the same policy.
-    sam_options = f'--template-file {playground.built_template} --config-file "$PWD/samconfig.toml"'
+    built_template = playground.directory.absolute() / "build/template.yaml"
+    sam_options = f'--template-file {built_template} --config-file "$PWD/samconfig.toml"'
     desk.run_verbatim([f"sam deploy {sam_options} --config-env staging"])
     assert staging.fingerprint_machines() == staging_machines
     assert read_denials(playground, PIPELINE_ROLE) == []
