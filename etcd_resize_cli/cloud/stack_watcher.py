@@ -61,12 +61,16 @@ class StackWatcher:
 
         self._steps = StepReader(account, includes_waits=not self._console.is_interactive)
 
-    def wait_for_completion(self, cleanup_timeout: float = math.inf) -> StackStatus:
+    def wait_for_completion(
+        self, cleanup_timeout: float = math.inf, *, until: Callable[[], bool] | None = None
+    ) -> StackStatus:
         """Print progress until the next stack operation has finished, and return the status in which it has ended.
 
         That status comes from the operation's events, because DescribeStacks can still show the previous operation, or
         already the next one. If the cleanup after a successful update takes longer than ``cleanup_timeout`` seconds,
         return its status. Raise CommandError if no operation starts.
+
+        If ``until`` returns true while the operation runs, return its current status. Another call continues the wait.
         """
         cleanup_deadline = math.inf
         resting_since = 0.0
@@ -93,6 +97,8 @@ class StackWatcher:
                 if self._stack.status == StackStatus.DELETE_COMPLETE or is_overdue:
                     status = self._get_status_without_final_event()
                     break
+                if status and until and until():
+                    return status
 
                 wait_text = f": {self._steps.wait_reason}" if self._steps.wait_reason else ""
                 spinner.update(f"{self._stack.name}: {status or 'starting'}, {seconds:.0f} s{wait_text}")

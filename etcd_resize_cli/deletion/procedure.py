@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
@@ -42,8 +42,6 @@ from etcd_resize_cli.deletion import (
     losses,
     manual_steps,
     permanent_copy,
-    saved_data,
-    saved_parameters,
     unsaved_data,
 )
 from etcd_resize_cli.deletion.declaration import read_declaration
@@ -54,8 +52,9 @@ from etcd_resize_cli.deletion.forecast import (
     list_remaining_resources,
     take_trial_snapshot,
 )
+from etcd_resize_cli.deletion.report import DeletionReport, are_members_gone
 from etcd_resize_cli.deletion.running_update import require_no_running_update
-from etcd_resize_cli.deployment import hcl, retained_keys
+from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.messages import failure_report
 from etcd_resize_cli.deployment.roles import role_stacks, service_roles
@@ -65,7 +64,11 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import cluster_repair
 from etcd_resize_cli.repair.stack import member_stacks
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
-from etcd_resize_cli.terminal.output import print_text
+
+CONTINUING_DELETION_NOTE = (
+    "Nothing is lost, and the report above is complete."
+    f" If the stack does not go away, run {DELETE_COMMAND} again."
+)
 
 
 def delete_cluster(
@@ -84,7 +87,6 @@ def delete_cluster(
     """
     stack = get_cluster_stack(account, name)
     options = global_options.format_target()
-    restore_options = global_options.format_restore_target(account.region)
     require_no_running_update(stack, options)
     require_no_termination_protection(stack, options)
 
@@ -103,22 +105,22 @@ def delete_cluster(
         deletion.check_trial_snapshot(forecast)
 
     has_survivors = _predict_cluster_survival(stack, forecast, force=force)
-    with report_if_interrupted(
-        _describe_unfinished_cleanup(options, force=force),
-        retained_keys.describe_current_key(stack, options),
-        saved_parameters.describe_unsaved_parameters(stack, global_options, account.region),
-        saved_data.describe_how_to_restore_later(stack, restore_options, has_survivors=has_survivors),
-    ):
-        deletion.delete_stack()
+    report = DeletionReport(account, stack, global_options, has_survivors=has_survivors)
+    with ExitStack() as notes:
 
-    if advice := retained_keys.describe_retained_keys(account, stack, options):
-        print_text(advice)
+        def report_early() -> None:
+            if report.print_early():
+                notes.close()
+                notes.enter_context(report_if_interrupted(CONTINUING_DELETION_NOTE))
+
+        cleanup_note = _describe_unfinished_cleanup(options, force=force)
+        notes.enter_context(report_if_interrupted(cleanup_note, *report.list_interruption_notes()))
+        deletion.delete_stack(report_early)
+
     if global_options.stack is None and _is_role_selected_by_name(account, stack):
         console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
 
-    recreation = saved_data.report_saved_data(account, stack, has_survivors=has_survivors)
-    saved_parameters.save_parameters(account, recreation, global_options)
-    saved_data.print_restore_command(recreation, restore_options)
+    report.print_final()
 
 
 def _is_role_selected_by_name(account: Account, stack: Stack) -> bool:
@@ -154,6 +156,8 @@ class _Deletion:
         """The stack's status after the latest attempt."""
         self._has_started = False
         """Whether CloudFormation has accepted a request of this run to delete the stack."""
+        self._on_members_gone: Callable[[], None] | None = None
+        """What to call when the members are gone, or None after it has been called."""
 
     def observe(self) -> DeletionPreview:
         """Return what the deletion would do now. Raise CommandError if it must not begin."""
@@ -303,8 +307,12 @@ class _Deletion:
         steps = manual_steps.describe_how_to_save_data(self._account, self._stack, self._options, forecast)
         raise CommandError(f"{reason}.\n{steps}")
 
-    def delete_stack(self) -> None:
-        """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse."""
+    def delete_stack(self, on_members_gone: Callable[[], None]) -> None:
+        """Delete the stack, or raise CommandError. With ``force``, the instances go even if the functions refuse.
+
+        ``on_members_gone`` is called at most once, if the members are gone while CloudFormation is still at work.
+        """
+        self._on_members_gone = on_members_gone
         account = self._account
         stack = self._stack
         console = self._console
@@ -450,13 +458,23 @@ class _Deletion:
             raise
         self._has_started = True
 
-        self._status = watcher.wait_for_completion()
+        had_records = False
+        until = partial(are_members_gone, account, stack) if self._on_members_gone else None
+        self._status = watcher.wait_for_completion(until=until)
+
+        if self._on_members_gone and self._status.is_changing:
+            # The records go first, so that an interruption after the report leaves nothing undone.
+            had_records = leftover_records.delete_leftover_records(account, stack, console)
+            self._on_members_gone()
+            self._on_members_gone = None
+            self._status = watcher.wait_for_completion()
+
         is_complete = self._status == StackStatus.DELETE_COMPLETE
 
         if not is_complete and members.list_owned_instance_ids(account, stack):
             return False
 
-        had_records = leftover_records.delete_leftover_records(account, stack, console)
+        had_records |= leftover_records.delete_leftover_records(account, stack, console)
         # The records have kept the hosted zone from being deleted, and a forced deletion would leave it behind.
         return is_complete or (had_records and self._try_delete_stack(role_option, mode))
 

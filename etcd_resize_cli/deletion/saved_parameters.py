@@ -13,6 +13,7 @@ from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deletion.saved_data import Recreation
 from etcd_resize_cli.deployment import release_template, saved_changes
 from etcd_resize_cli.deployment.earlier_stacks import DELETED_STACK_PAGE, is_snapshot_of_same_name
+from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection
 from etcd_resize_cli.samconfig.files import OVERRIDES_KEY, TAGS_KEY, Environment
@@ -36,9 +37,14 @@ def save_parameters(account: Account, recreation: Recreation, options: GlobalOpt
     others = {OVERRIDES_KEY: select_parameters(recreation), TAGS_KEY: saved_changes.get_own_tags(stack)}
     for environment in saved_changes.find_proven_environments(stack, options, account.region):
         # An earlier snapshot of this stack would silently bring back old data.
-        listed_snapshot = _read_parameters(environment).restore_from
+        listed = _read_parameters(environment)
+        listed_snapshot = listed.restore_from
         is_outdated = recreation.snapshot and is_snapshot_of_same_name(account, stack.name, listed_snapshot)
         asked = {RESTORE_PARAMETER: recreation.snapshot} if is_outdated else {}
+
+        # A quota that is too small for the snapshot would make the next deployment fail.
+        if recreation.snapshot_bytes:
+            asked |= sizing.suggest_room_for_snapshot(stack.parameters | listed, recreation.snapshot_bytes)
 
         saved_changes.save_in_environment(environment, asked, others=others, options=options).show(print_text)
 

@@ -9,7 +9,8 @@ from etcd_resize.etcd.tuning import (
 )
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.planning.maintenance.housekeeping import NEARLY_FULL_FRACTION
-from etcd_resize.planning.rules import find_volume_size_error
+from etcd_resize.planning.rules import find_volume_size_error, has_quota_headroom
+from etcd_resize.planning.snapshot_fit import compute_quota_and_volume
 from etcd_resize_cli.command_line.assignments import split_words
 from etcd_resize_cli.stack_parameters import StackParameters
 
@@ -67,6 +68,25 @@ def suggest_larger_quota(parameters: StackParameters, quota: int) -> tuple[str, 
         volume = next(size for size in range(volume, 100) if not find_volume_size_error(size, new_quota))
         changes.append(f"VolumeSize={volume}")
     return tuple(changes)
+
+
+def suggest_room_for_snapshot(parameters: StackParameters, snapshot_bytes: int) -> dict[str, str]:
+    """Return the parameters that must rise so that a new stack accepts a snapshot, and can then take writes.
+
+    A value that is unknown or is not a number stays as it is.
+    """
+    quota = parameters.get("QuotaBackendBytes", "")
+    if not quota.isdecimal() or has_quota_headroom(snapshot_bytes, int(quota)):
+        return {}
+
+    new_quota, min_volume_gib = compute_quota_and_volume(snapshot_bytes)
+    changes = {}
+    if new_quota > int(quota):
+        changes["QuotaBackendBytes"] = str(new_quota)
+    if parameters.has_volume_size and min_volume_gib > parameters.volume_gib:
+        changes["VolumeSize"] = str(min_volume_gib)
+
+    return changes
 
 
 def find_instance_type_with_enough_memory(instance_type: str, quota: int) -> str:

@@ -46,6 +46,15 @@ def is_in_bucket(account: Account, stack: Stack, uri: str) -> bool:
     return False
 
 
+def try_read_size(account: Account, uri: str) -> int | None:
+    """Return the size of a snapshot in bytes, or None if it is unknown. That needs no permission to read it."""
+    bucket, key = parse_s3_uri(uri)
+    with denials.skip_on_error("compare the snapshot with the quota"):
+        objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=key)
+        return next((int(entry["Size"]) for entry in objects if entry["Key"] == key), None)
+    return None
+
+
 def try_list_last_snapshots(account: Account, stack: Stack) -> dict[str, int] | None:
     """Return the revision of each last snapshot by its URI, oldest first, or None if they cannot be listed."""
     with denials.skip_on_error("name the last snapshot", CommandError):

@@ -132,6 +132,11 @@ def _describe_restore_into_new_stack(snapshot: RestoreSnapshot, target: RestoreT
 
 def _build_size_parameters(snapshot: RestoreSnapshot, target: RestoreTarget) -> list[str]:
     """Return the quota and the volume, as ``NAME=VALUE``, that leave the snapshot's data room for writes."""
-    quota = min(math.ceil(QUOTA_HEADROOM_FACTOR * snapshot.size), MAX_QUOTA_BYTES)
-    volume_gib = max(compute_min_volume_gib(max(quota, snapshot.size)), target.volume_gib)
-    return [f"QuotaBackendBytes={quota}", f"VolumeSize={volume_gib}"]
+    quota, min_volume_gib = compute_quota_and_volume(snapshot.size)
+    return [f"QuotaBackendBytes={quota}", f"VolumeSize={max(min_volume_gib, target.volume_gib)}"]
+
+
+def compute_quota_and_volume(snapshot_bytes: int) -> tuple[int, int]:
+    """Return the quota in bytes and the smallest volume in GiB that leave a snapshot's data room for writes."""
+    quota = min(math.ceil(QUOTA_HEADROOM_FACTOR * snapshot_bytes), MAX_QUOTA_BYTES)
+    return quota, compute_min_volume_gib(max(quota, snapshot_bytes))
