@@ -29,13 +29,21 @@ class CommandHistory:
     If the file cannot be read or written, nothing is remembered.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, stack_id: str = "") -> None:
+        """Read the history, unless it is that of another stack than ``stack_id``, which is empty if it is unknown."""
         self._file = folder / "attempts.json"
+        self._stack_id = stack_id
         self._advised_kinds: list[str] = []
         """The kinds of the problems for which ``status`` last suggested a command."""
         self._runs: dict[str, Any] = {}
+
         with suppress(OSError, ValueError, TypeError):
-            self._advised_kinds, runs = json.loads(self._file.read_text(encoding="utf-8"))
+            stored_id, advised_kinds, runs = json.loads(self._file.read_text(encoding="utf-8"))
+            if stack_id and stored_id and stack_id != stored_id:
+                return
+
+            self._stack_id = stack_id or stored_id
+            self._advised_kinds = advised_kinds
             self._runs = {
                 line: (timestamp, *rest)
                 for line, (timestamp, *rest) in runs
@@ -73,7 +81,13 @@ class CommandHistory:
     def _save(self, problem_kinds: Sequence[str], runs: dict[str, Any]) -> None:
         with suppress(OSError):
             self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._file.write_text(json.dumps([problem_kinds, list(runs.items())]), encoding="utf-8")
+            content = [self._stack_id, problem_kinds, list(runs.items())]
+            self._file.write_text(json.dumps(content), encoding="utf-8")
+
+
+def open_command_history(account: Account, name: str) -> CommandHistory:
+    """Return the history of the stack of this name that the running command has last described."""
+    return CommandHistory(config_folder.get_config_folder(account, name), account.stack_ids.get(name, ""))
 
 
 def record_command_run(account: Account, name: str, command_line: Sequence[str], error: str) -> None:
@@ -82,4 +96,4 @@ def record_command_run(account: Account, name: str, command_line: Sequence[str],
     ``etcd-resize status`` reads the history, so that it does not suggest a command again that did not help.
     """
     with suppress(CommandError):  # No region is configured.
-        CommandHistory(config_folder.get_config_folder(account, name)).record_run(command_line, error)
+        open_command_history(account, name).record_run(command_line, error)

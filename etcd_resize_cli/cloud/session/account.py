@@ -88,6 +88,8 @@ class Account:
         self._get_cached_client = cache(self._create_client)
         self._session_lock = threading.Lock()
         self.log_search_limiter = RateLimiter(LOG_SEARCHES_PER_SECOND, LOG_SEARCH_BURST)
+        self.stack_ids: dict[str, str] = {}
+        """The ID of each existing stack that the command has described, by the stack's name."""
 
     @property
     def region(self) -> str:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_resize_cli.cloud.cloudformation import stacks
-from etcd_resize_cli.cloud.session import config_folder, denials
+from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis import observation
-from etcd_resize_cli.diagnosis.command_history import CommandHistory
+from etcd_resize_cli.diagnosis.command_history import open_command_history
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.verdict import ClusterVerdict, judge_cluster
@@ -37,7 +37,7 @@ def fetch_advice(
             situation, _ = observation.observe_stack(account, stack)
         verdict = judge_cluster(replace(situation, options=options))
 
-        history = CommandHistory(config_folder.get_config_folder(account, name))
+        history = open_command_history(account, name)
         # Like status, do not advise a command that has just failed to help.
         was_tried = history.record_problems_and_describe_failed_fix(verdict.findings)
         # After a failed creation or deletion, there is no other way out than to repeat the command.

@@ -12,6 +12,7 @@ from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.diagnosis.command_history import HISTORY_RETENTION_SECONDS, CommandHistory
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands import repair as repair_command
+from tests.support.account.fake_account import FakeAccount
 
 NO_QUORUM = [Problem("quorum", "no quorum", command=REPAIR_COMMAND)]
 ROLLBACK_FAILED = [
@@ -79,7 +80,9 @@ def test_recorded_command_expires_after_an_hour(tmp_path: Path, monkeypatch: pyt
     assert not CommandHistory(tmp_path).record_problems_and_describe_failed_fix(NO_QUORUM)
 
 
-@pytest.mark.parametrize("content", ["", "[1]", "7", "[[], 1]", '[[], [["etcd-resize repair", []]]]'])
+@pytest.mark.parametrize(
+    "content", ["", "[1]", "7", "[[], []]", '["", [], 1]', '["", [], [["etcd-resize repair", []]]]']
+)
 def test_corrupt_or_unwritable_history_file_is_ignored(content: str, tmp_path: Path) -> None:
     (tmp_path / "attempts.json").write_text(content)
     assert not CommandHistory(tmp_path).record_problems_and_describe_failed_fix(NO_QUORUM)
@@ -104,3 +107,27 @@ def test_command_records_its_error_without_an_earlier_status(
 
 def test_command_that_failed_without_its_prerequisite_does_not_hide_the_advice(tmp_path: Path) -> None:
     assert not simulate_status_after_command(tmp_path, ROLLBACK_FAILED, "repair", ROLLBACK_FAILED, "denied")
+
+
+def test_refusal_by_a_deleted_stack_of_the_same_name_is_not_quoted(account: FakeAccount) -> None:
+    earlier = account.cloudformation.add_stack(status="DELETE_FAILED", parameters={"ClusterSize": "1"})
+    assert "DELETE_FAILED" in account.run("etcd-resize deploy").output
+    earlier.status = "DELETE_COMPLETE"
+    account.cloudformation.add_stack(status="ROLLBACK_COMPLETE", parameters={"ClusterSize": "1"})
+
+    output = account.run("etcd-resize status").output
+
+    assert "DELETE_FAILED" not in output
+    assert "Next: etcd-resize deploy" in output
+
+
+@pytest.mark.parametrize(("stack_id", "is_quoted"), [("first", True), ("second", False)])
+def test_command_that_describes_no_stack_counts_for_the_last_known_one(
+    tmp_path: Path, stack_id: str, *, is_quoted: bool
+) -> None:
+    CommandHistory(tmp_path, "first").record_problems_and_describe_failed_fix(ROLLBACK_FAILED)
+    CommandHistory(tmp_path).record_run(["role"], "AccessDenied")
+
+    message = CommandHistory(tmp_path, stack_id).record_problems_and_describe_failed_fix(ROLLBACK_FAILED)
+
+    assert ("AccessDenied" in message) == is_quoted
