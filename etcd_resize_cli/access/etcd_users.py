@@ -16,7 +16,7 @@ from etcd_resize.model.maintenance import maintenance_operations as operations
 from etcd_resize.planning.access.users import ROOT_ACCESS, get_reserved_user_names
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.client_certificates import Application, format_disconnect_command
-from etcd_resize_cli.access.secrets_manager import Secret
+from etcd_resize_cli.access.secrets_manager import PASSWORD_KEY, Secret, SecretInUseError
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from etcd_resize_cli.cloud.network.endpoints import get_endpoints_and_warn_about_addresses
@@ -99,13 +99,31 @@ def _add_user_without_certificate(account: Account, stack: Stack, user: NewUser,
     """
     secret = Secret(account.client("secretsmanager"), user.secret) if user.secret else None
     if secret:  # Store the password first, so that it cannot be lost.
-        secret.create_or_fill(password)
+        _store_password(account, stack, user, secret, password)
     try:
         return _create_etcd_user(account, stack, user, password)
     except CommandError:
         if secret:
             secret.undo_create_or_fill()
         raise
+
+
+def _store_password(account: Account, stack: Stack, user: NewUser, secret: Secret, password: str) -> None:
+    """Store a new user's password in an empty secret.
+
+    If the user exists, as after a restore, do not advise emptying the secret, which may have its password.
+    """
+    try:
+        secret.create_or_fill(password)
+    except SecretInUseError as error:
+        if user.name not in send_request(account, stack, operations.ListUsers())["Users"]:
+            raise
+        removal = format_command("etcd-resize", "user", "remove", user.name)
+        raise CommandError(
+            f"the user {user.name} exists, and keeps its password and its permissions. The secret {secret.name} has a"
+            " value, which may be that password, so leave it as it is. To replace the user, which cuts off its"
+            f" applications, first run {removal}"
+        ) from error
 
 
 def _add_user_with_certificate(
@@ -125,7 +143,7 @@ def _add_user_with_certificate(
         notes = _create_etcd_user(account, stack, user, password)
         try:
             certificate_note = application.issue_and_store_certificate(
-                "add", store, extra_files={"password": password} if user.secret else {}
+                "add", store, extra_files={PASSWORD_KEY: password} if user.secret else {}
             )
         except BaseException:
             send_request(account, stack, operations.RemoveUser(user.name))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -21,10 +22,17 @@ OWNER_KEY = "client"
 """The key in a secret's JSON that names the client which owns the secret."""
 CLAIM_KEY = "claim"
 """The key of a random token, which distinguishes two commands for the same owner until the files are stored."""
+PASSWORD_KEY = "password"  # noqa: S105 - This is only the name of a key.
+"""The key of the password that ``user add --certificate`` stores with the files."""
 EMPTY_VALUE = "{}"
 """The value that releases a claim. A secret that has had a value can never be without one again."""
 NOT_FOUND_CODE = "ResourceNotFoundException"
 ALREADY_EXISTS_CODE = "ResourceExistsException"
+_OWNER_PATTERN = re.compile(r"(?P<stack>[A-Za-z0-9-]+)/(?P<client>[!-~]+)")
+
+
+class SecretInUseError(CommandError):
+    """The secret has a value that the command must not overwrite."""
 
 
 @dataclass(frozen=True)
@@ -120,6 +128,40 @@ class Secret:
         """Write a new value, regardless of which version is current."""
         self._manager.put_secret_value(SecretId=self.name, SecretString=text)
 
+    def build_refusal(self, current: SecretVersion, reason: str, new_owner: str = "") -> SecretInUseError:
+        """Build the refusal to overwrite a version, with the command that empties the secret and its consequences.
+
+        ``new_owner`` is the client that needs the secret. If the secret has the password of a client of that name, the
+        command keeps the password. A restored cluster still expects it, and etcd stores only its hash.
+        """
+        content = _parse_content(current)
+        owner = _OWNER_PATTERN.fullmatch(str(content.get(OWNER_KEY, "")))
+        readers = "every application that reads it"
+        if owner:
+            readers += f" as the client {owner['client']} of a stack named {owner['stack']}"
+
+        put_value = format_command("aws", "secretsmanager", "put-secret-value", "--secret-id", self.name)
+        if PASSWORD_KEY in content and owner and owner["client"] == new_owner.partition("/")[2]:
+            loss = "This command discards everything in it except the password"
+            kept = f"{{{OWNER_KEY}: {json.dumps(new_owner)}, {PASSWORD_KEY}}}"
+            keep_password = format_command("jq", "-c", kept)
+            command = f"{self.format_read_command()} | {keep_password} | {put_value} --secret-string file:///dev/stdin"
+        else:
+            loss = "This command discards its value, including any password"
+            command = f"{put_value} --secret-string {format_command(EMPTY_VALUE)}"
+
+        return SecretInUseError(
+            f"the secret {self.name} {reason}: choose another name with --secret, or empty the secret and try again."
+            f" Emptying it cuts off {readers}, when that application next reads it. {loss}:\n  {command}"
+        )
+
+    def format_read_command(self) -> str:
+        """Format the command that prints the secret's value."""
+        return format_command(
+            *("aws", "secretsmanager", "get-secret-value", "--secret-id", self.name),
+            *("--query", "SecretString", "--output", "text"),
+        )
+
     def _write_first_value(self, text: str, creation_error: ClientError) -> SecretVersion:
         """Write ``text`` to an existing empty secret, and return the new version.
 
@@ -127,7 +169,7 @@ class Secret:
         """
         current = self.read()
         if current.text != EMPTY_VALUE:
-            raise CommandError(f"the secret {self.name} exists, and has a value: choose another name")
+            raise self.build_refusal(current, "exists, and has a value")
         try:
             return self.compare_and_swap(current, text)
         except ClientError as error:
@@ -175,7 +217,7 @@ class SecretBundle:
         elif KEY_FILE in (content := self._deserialize_and_verify_owner(self._reserved)) and (
             conflict := find_key_conflict(content)
         ):
-            raise CommandError(f"the secret {self.name} has {conflict}: choose another name with --secret")
+            raise self._secret.build_refusal(self._reserved, f"has {conflict}", self._owner)
 
         try:
             yield
@@ -197,24 +239,28 @@ class SecretBundle:
 
     def _deserialize_and_verify_owner(self, version: SecretVersion) -> dict[str, str]:
         """Deserialize the JSON in a version of the secret. Raise CommandError unless it names this client as owner."""
-        with suppress(ValueError):
-            if (
-                isinstance(content := json.loads(version.text), dict)
-                and content.get(OWNER_KEY) == self._owner
-            ):
-                return content
-        raise CommandError(
-            f"the secret {self.name} exists, and does not belong to this client: choose another name"
-        )
+        content = _parse_content(version)
+        if content.get(OWNER_KEY) != self._owner:
+            raise self._secret.build_refusal(
+                version, "exists, and does not belong to this client", self._owner
+            )
+        return content
 
     def __str__(self) -> str:
-        read = f"get-secret-value --secret-id {format_command(self.name)} --query SecretString --output text"
         write = f"""printf %s "$json" | jq -j --arg file $file '.[$file]' > {self.install_path}/$file"""
         return (
             f"The files are in the secret {self.name}. This installs them on the client's machine:\n(umask 077;"
-            f" json=$(aws secretsmanager {read})"
+            f" json=$({self._secret.format_read_command()})"
             f" && for file in {' '.join(BUNDLE_FILE_NAMES.values())}; do {write}; done)"
         )
+
+
+def _parse_content(version: SecretVersion) -> dict[str, str]:
+    """Return the JSON object in a version of a secret, or an empty dictionary if it has another kind of value."""
+    with suppress(ValueError):
+        if isinstance(content := json.loads(version.text), dict):
+            return content
+    return {}
 
 
 def _get_error_code(error: ClientError) -> str:

@@ -108,6 +108,37 @@ def test_password_secret_is_not_printed_and_is_deleted_if_adding_the_user_fails(
     assert [*manager.secrets] == ["db"]
 
 
+def add_user_with_used_secret(account: FakeAccount, *users: str) -> str:
+    """Return the refusal to add the user orders to a cluster with these users, whose secret has a password."""
+    listing = {"Authentication": "disabled", "Others": "", "Users": dict.fromkeys(users, "/"), "Unowned": []}
+    account.lambda_.functions["etcd-etcd-upkeep"] = lambda _: listing
+    account.secretsmanager.secrets["db"] = "earlier"
+    return account.run("etcd-resize user add orders --prefix /orders/ --secret db").error
+
+
+def test_refused_secret_takes_a_password_after_the_printed_command(
+    account: FakeAccount, manager: SecretsManagerService
+) -> None:
+    refusal = add_user_with_used_secret(account)
+    assert "cuts off every application that reads it" in refusal
+    assert manager.secrets == {"db": "earlier"}
+
+    account.run(refusal.splitlines()[-1])
+
+    assert account.run("etcd-resize user add orders --prefix /orders/ --secret db").exit_status == 0
+    assert manager.secrets["db"] not in {"earlier", "{}"}
+
+
+@pytest.mark.usefixtures("manager")
+def test_secret_that_may_have_the_password_of_a_restored_user_is_not_to_be_emptied(
+    account: FakeAccount,
+) -> None:
+    refusal = add_user_with_used_secret(account, "orders")
+
+    assert "the user orders exists, and keeps its password" in refusal
+    assert "put-secret-value" not in refusal
+
+
 @pytest.mark.usefixtures("manager")
 @pytest.mark.parametrize("action", ["enable-auth --yes", "list", "remove former-admin"])
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from typing import Any
 from uuid import uuid4
 
@@ -119,3 +120,23 @@ def test_the_name_of_the_owner_does_not_suffice_to_replace_a_key(manager: Any, n
     assert Secret(manager, name).read() == before
     store_key(Secret(manager, name), "orders")
     assert Secret(manager, name).read().id != before.id
+
+
+@pytest.mark.skipif(not shutil.which("jq"), reason="the printed command needs jq")
+@pytest.mark.parametrize(
+    ("owner", "kept"),
+    [("etcd/orders", {"password": "old"}), ("restored/orders", {"password": "old"}), ("etcd/billing", {})],
+)
+def test_printed_command_frees_a_secret_and_keeps_the_password_of_the_same_client(
+    playground: Playground, manager: Any, name: str, owner: str, kept: dict[str, str]
+) -> None:
+    content = {"client": "etcd/orders", KEY_FILE: "old key", "password": "old"}
+    manager.create_secret(Name=name, SecretString=json.dumps(content))
+    with pytest.raises(CommandError, match="cuts off") as refusal:
+        store_key(Secret(manager, name), owner, conflict="the key of a deleted stack")
+
+    playground.run_command("sh", "-c", str(refusal.value).splitlines()[-1], timeout=60).check_returncode()
+    store_key(Secret(manager, name), owner, conflict="the key of a deleted stack")
+
+    stored = json.loads(Secret(manager, name).read().text)
+    assert stored == {"client": owner, KEY_FILE: f"key of {owner}", **kept}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import shlex
 import shutil
 import weakref
@@ -162,12 +163,17 @@ class FakeAccount:
             raise response
         return (response(request) if callable(response) else response) or {}
 
-    def _run_aws_cli(self, service: str, command: str, *options: str) -> int:
+    def _run_aws_cli(self, *arguments: str) -> int:
         """Send the request of an AWS CLI command whose options are strings and flags."""
+        parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+        parser.add_argument("--region", default="")
+        parser.add_argument("--profile")
+        global_options, (service, command, *options) = parser.parse_known_args(arguments)
+
         request = Document()
         for option, value in pairwise([*options, "--"]):
             if option.startswith("--"):
                 name = option.removeprefix("--no-").title().replace("-", "")
                 request[name] = not option.startswith("--no-") if value.startswith("--") else value
-        getattr(self.connect().client(service), command.replace("-", "_"))(**request)
+        getattr(self.connect().client(service, global_options.region), command.replace("-", "_"))(**request)
         return 0

@@ -23,5 +23,11 @@ class SecretsManagerService:
             raise build_error("ResourceNotFoundException")
         return {"VersionId": self._version_ids.get(name, "1"), "SecretString": self.secrets[name]}
 
+    def put_secret_value(self, request: Document) -> None:
+        if (name := request["SecretId"]) not in self.secrets:
+            raise build_error("ResourceNotFoundException")
+        self.secrets[name] = request["SecretString"]
+        self._version_ids[name] = request.get("ClientRequestToken", "1")
+
     def delete_secret(self, request: Document) -> None:
         del self.secrets[request["SecretId"]]
