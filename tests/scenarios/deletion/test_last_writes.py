@@ -18,6 +18,7 @@ from tests.support.fakes.recovery.recovery_steps import get_host, get_instance
 from tests.support.fakes.recovery.simulated_recovery import Host
 from tests.support.fakes.stacks.crashes import Killed
 from tests.support.fakes.stacks.stack import FakeMachine
+from tests.support.sweep.delete_events import list_last_snapshots, list_stopped_members, send_delete
 from tests.support.sweep.stack import SweptStack
 from tests.support.sweep.worlds import situations
 from tests.support.sweep.worlds.deletion import Deletion
@@ -31,20 +32,6 @@ def create_busy_stack(size: int = 3, **settings):
     world.has_busy_clients = True
     world.enforce_lambda_limit()
     return world, acknowledged
-
-
-def send_delete(world: SweptStack, event: str = "delete", status: str = "DELETE_IN_PROGRESS") -> None:
-    with world._in_status(status):
-        world.send_cluster_event(world.member_entries, event, "Delete")
-    world.write()  # CloudFormation needs some time to terminate the instances.
-
-
-def list_last_snapshots(world: SweptStack) -> list[str]:
-    return [uri for uri in world.bucket.snapshots if snapshot_names.is_permanent(uri)]
-
-
-def list_stopped_members(world: SweptStack) -> list[str]:
-    return sorted(host.name for host in world.hosts.values() if host.machine.stopped)
 
 
 def check_all_writes_are_saved(world: SweptStack, acknowledged: set[float]) -> None:

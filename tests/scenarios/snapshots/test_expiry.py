@@ -12,7 +12,7 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.recovery import snapshot_names
 from tests.support.fakes.builders.events import STATE_PREFIX
-from tests.support.fakes.recovery.recovery_steps import count_writes, get_instance, repair, restore
+from tests.support.fakes.recovery.recovery_steps import count_writes, get_host, get_instance, repair, restore
 from tests.support.fakes.recovery.simulated_recovery import SimulatedStack
 from tests.support.fakes.stacks.ageing import AgeingBucket, AgeingInstances, pass_days
 
@@ -225,3 +225,20 @@ def test_deletion_after_an_outage_needs_no_second_copy() -> None:
         world.send_cluster_event(world.member_entries, action="Delete")
 
     assert world.bucket.snapshots == [copy]
+
+
+def test_copy_of_a_snapshot_after_a_failed_deletion_does_not_pass_for_the_final_one() -> None:
+    world = create_stack()
+    with world._in_status("DELETE_IN_PROGRESS"):
+        world.send_cluster_event(world.member_entries, action="Delete")
+
+    get_host(world, 1).machine.stopped = False  # An administrator starts etcd by hand.
+    world.synchronize()
+    world.clock.sleep(HOUR_SECONDS)
+    world.write()
+    later = world.take_snapshot()
+    lose_member(world)
+
+    wait_days(world, 14)
+
+    assert later.replace("/snapshots/", "/snapshots/last-partial-") in world.bucket.snapshots

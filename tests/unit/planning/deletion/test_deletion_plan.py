@@ -19,7 +19,8 @@ from etcd_resize.model.health.report import (
     ReportedMember,
     StoredMember,
 )
-from etcd_resize.model.instance_status import READY, UNKNOWN, InstanceStatus
+from etcd_resize.model.identity import DesiredMember, Identity
+from etcd_resize.model.instance_status import READY, REPLAY_FAILED, UNKNOWN, InstanceStatus
 from etcd_resize.model.records import RecoveryRecord
 from etcd_resize.model.recovery.preview import RecoverySource
 from etcd_resize.planning.data_gate import DataCopy
@@ -29,6 +30,7 @@ from etcd_resize.planning.deletion.deletion_plan import (
     list_snapshot_candidates,
     plan_deletion,
 )
+from etcd_resize.planning.deletion.member_stop import are_revisions_final, choose_instances_to_stop
 from etcd_resize.planning.deletion.stakes import (
     DeletionEvidence,
     DiskReading,
@@ -436,3 +438,25 @@ def test_disk_without_a_revision_is_empty_or_damaged_only_with_evidence(
 ) -> None:
     reading = describe_unreadable_disk(status)
     assert (reading.is_empty, reading.is_damaged) == (is_empty, is_damaged)
+
+
+@pytest.mark.parametrize(
+    ("members", "instances"),
+    [("serving serving silent", ("i-1", "i-2")), ("serving silent silent", ("i-1", "i-2", "i-3"))],
+)
+def test_members_that_keep_running_are_too_few_for_a_quorum(members: str, instances: tuple[str, ...]) -> None:
+    """A member that the functions cannot reach may still serve clients."""
+    assert choose_instances_to_stop(DeletionEvidence(assess(members))) == instances
+
+
+def test_corrupt_member_does_not_provide_the_last_snapshot() -> None:
+    assessment = assess("serving serving serving", problem=Problem("corrupt", "", member="3"))
+    assert choose_instances_to_stop(DeletionEvidence(assessment)) == ("i-1", "i-2")
+
+
+def test_revision_is_not_final_if_the_log_could_not_be_replayed() -> None:
+    member = DesiredMember(Identity("etcd", "etcd-1", "10.0.0.1"), "i-1")
+    stopped = InstanceStatus(stopped=True, revision=7)
+
+    assert are_revisions_final({member: stopped})
+    assert not are_revisions_final({member: replace(stopped, replay=REPLAY_FAILED)})
