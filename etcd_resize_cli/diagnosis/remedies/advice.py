@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, Problem
 from etcd_resize.model.aws.denials import WITHOUT_DNS, WITHOUT_TLS, select_hints
+from etcd_resize.model.aws.kms_keys import describe_key_recovery
 from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE, Advice
 
 _MARKDOWN_LINK_PATTERN = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
@@ -33,10 +34,14 @@ def _has_remedy(message: str) -> bool:
 def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> Problem:
     """Look up an AWS error message in the table of advice, and return a ``Problem`` with the message and its remedy.
 
-    The remedy is plain text for the terminal. It is empty if no pattern matches.
+    The remedy is plain text for the terminal. It is empty if no pattern matches, or if the message already has the
+    commands that enable its KMS key.
     """
     if (advice := look_up_advice(message, table)) is None:
         return Problem("stack", message)
+    if advice.is_about_key and (recovery := describe_key_recovery(message)):
+        return Problem("stack", message, "" if recovery in message else recovery)
+
     plain_remedy = (
         _MARKDOWN_LINK_PATTERN.sub(_format_link_as_text, advice.remedy).replace("**", "").replace("`", "")
     )

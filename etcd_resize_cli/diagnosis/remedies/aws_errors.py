@@ -34,6 +34,8 @@ class Advice:
     """Whether the remedy applies only if no other advice matches."""
     applies_at_runtime: bool = False
     """Whether the remedy also applies outside a deployment, if an invocation of a function fails with this error."""
+    is_about_key: bool = False
+    """Whether the remedy enables a KMS key. If the message names the key, the exact commands replace the remedy."""
     deletion_step: str = ""
     """The sentences that advise deleting the stack. They follow the remedy only if the stack can only be deleted."""
 
@@ -274,10 +276,10 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("KMS.DisabledException", "KMS.KMSInvalidStateException"),
-        "A KMS key is disabled, or about to be deleted. If the stack has created it, run"
-        " `etcd-resize repair`. For a key of your own, see"
-        " [KMS key is unusable](../incidents/failed-snapshot.md#kms-key-is-unusable).",
-        needs_intact_stack=True,
+        "The [KMS key in the message is unusable](../incidents/failed-snapshot.md#kms-key-is-unusable). If it is"
+        " pending deletion, first run `aws kms cancel-key-deletion --key-id KEY`. Enable it with"
+        " `aws kms enable-key --key-id KEY`.",
+        is_about_key=True,
         applies_at_runtime=True,
     ),
     Advice(

@@ -14,7 +14,7 @@ from dataclasses import replace
 from etcd_resize.aws import get_error_code, translate_aws_errors
 from etcd_resize.errors import Forbidden, Refused
 from etcd_resize.model.aws.denials import DenialHint
-from etcd_resize.model.aws.kms_keys import UNUSABLE_KEY_REMEDY
+from etcd_resize.model.aws.kms_keys import UNUSABLE_KEY_REMEDY, append_key_recovery
 
 _KMS_DENIAL_PATTERN = re.compile(r"\bkms:[A-Z]|customer master key")
 """Matches the denials that S3 passes on from KMS. KMS also denies the decryption with a key that was deleted."""
@@ -44,5 +44,7 @@ def translate_data_errors(action: str, remedy: str = "", hints: Iterable[DenialH
             or (is_denial and _KMS_DENIAL_PATTERN.search(str(error.__cause__)))
         ):
             raise
+
         remedy = f"{error.problem.remedy}. Or {UNUSABLE_KEY_REMEDY}" if is_denial else UNUSABLE_KEY_REMEDY
+        remedy = append_key_recovery(remedy, error.problem.text)
         raise error.from_problem(replace(error.problem, kind="key", remedy=remedy)) from error.__cause__

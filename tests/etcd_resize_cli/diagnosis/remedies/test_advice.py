@@ -137,7 +137,10 @@ def test_expired_credentials_and_missing_role_permissions_have_advice() -> None:
         ("Layer version arn:aws:lambda:us-east-1:0:layer:Packages:1 does not exist.", "repair"),
         ("Policy arn:aws:iam::0:policy/etcd-InterfacesPolicy does not exist or is not attachable.", "repair"),
         ("cannot change the records in the hosted zone Z1: NoSuchHostedZone: No hosted zone found", "status"),
-        ("cannot read etcd/pki/authority: KMS.DisabledException: arn:aws:kms:key/1 is disabled.", "repair"),
+        (
+            "cannot read etcd/pki/authority: KMS.DisabledException: arn:aws:kms:key/1 is disabled.",
+            "enable-key",
+        ),
         ("Stack:arn:etcd/0 is in ROLLBACK_COMPLETE state and can not be updated.", "etcd-resize why"),
         ("Your request is being validated (Error Code: PendingVerification)", "e-mail"),
         ("assumed-role/etcd-resize/A may not with an explicit deny in a service control policy", "--tag"),

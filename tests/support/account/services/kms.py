@@ -14,3 +14,13 @@ class KmsService:
         if request["KeyId"] not in self.keys:
             raise build_error("NotFoundException")
         return {"KeyMetadata": {"KeyState": self.keys[request["KeyId"]]}}
+
+    def cancel_key_deletion(self, request: Document) -> None:
+        if self.keys[request["KeyId"]] != "PendingDeletion":
+            raise build_error("KMSInvalidStateException", f"{request['KeyId']} is not pending deletion.")
+        self.keys[request["KeyId"]] = "Disabled"
+
+    def enable_key(self, request: Document) -> None:
+        if self.keys[request["KeyId"]] == "PendingDeletion":
+            raise build_error("KMSInvalidStateException", f"{request['KeyId']} is pending deletion.")
+        self.keys[request["KeyId"]] = "Enabled"
