@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -10,9 +9,11 @@ from datetime import UTC, datetime
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
+from etcd_resize.aws.queries import list_deleted_stacks_that_ran
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
+from etcd_resize.planning.recovery import recreation
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, iter_deleted_stacks
 from etcd_resize_cli.cloud.s3 import snapshots
 from etcd_resize_cli.cloud.s3.uploads import NOT_FOUND_CODES
@@ -21,7 +22,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 
-DELETED_STACK_PAGE = "docs/incidents/deleted-stack.md"
+DELETED_STACK_PAGE = recreation.DELETED_STACK_PAGE
 MAX_EARLIER_STACKS = 5
 """The number of earlier stacks that are examined. A pipeline can leave hundreds of the same name."""
 _LOOKUP_PURPOSE = "find the snapshots of earlier stacks"
@@ -92,17 +93,26 @@ def describe_unrestored_data(account: Account, name: str, parameters: StackParam
             yield f"To get that cluster back, see etcd-resize help {DELETED_STACK_PAGE}"
 
 
+def confirm_repeated_snapshot(account: Account, name: str, uri: str) -> str:
+    """Return the value of ``RestoreFrom`` with which a new stack accepts a snapshot that the user has just named."""
+    with denials.skip_on_error(_LOOKUP_PURPOSE, CommandError, warn_if_denied=False):
+        deleted = list_deleted_stacks_that_ran(account.client("cloudformation"), name)
+        if recreation.is_unconfirmed_repetition(uri, deleted):
+            return deleted[0].add_confirmation(uri)
+    return uri
+
+
 def is_snapshot_of_same_name(account: Account, name: str, uri: str) -> bool:
     """Return whether a snapshot is known to be from a stack of this name, in this account and region."""
     bucket, key = parse_s3_uri(uri)
     if key.startswith(f"{account.account_id}/{account.region}/{name}/{SNAPSHOTS_PREFIX}"):
         return True  # This is a copy in SnapshotCopyBucket.
-    if not re.fullmatch(rf"[^/]+/{SNAPSHOTS_PREFIX}[^/]+", key):
+    if not recreation.is_snapshot_key(key):
         return False
 
     with denials.skip_on_error(_LOOKUP_PURPOSE, CommandError, warn_if_denied=False):
         # The bucket's name outlasts the 90 days for which CloudFormation remembers a deleted stack.
-        if re.fullmatch(rf"{re.escape(name.lower())}-snapshots-[a-z0-9]+", bucket):
+        if recreation.is_bucket_named_after_stack(bucket, name):
             return not _is_bucket_of_another_account(account, bucket)
 
         # CloudFormation shortens a long stack name in the bucket's name.

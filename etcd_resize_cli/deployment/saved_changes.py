@@ -69,7 +69,7 @@ def save_change(
 
         # After a failed attempt, the snapshot is no argument anymore. Another one in the file would restore old data.
         if after.parameters.restore_from not in {"", "off"}:
-            asked = {**asked, "RestoreFrom": after.parameters.restore_from}
+            asked = {**asked, "RestoreFrom": after.parameters.restore_from_with_confirmation}
 
     previous_role = before.options.get("RoleARN", "")
     return {

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import STACK_ID_TAG, paginate, parse_tags
+from etcd_resize.aws import STACK_ID_TAG, paginate, parse_stack_parameters, parse_tags
 from etcd_resize.errors import Refused
 from etcd_resize.model.aws.instances import ImageDescription
 from etcd_resize.model.aws.stack_description import is_nested_stack, parse_stack_name
@@ -20,9 +20,12 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.dns import DnsRecord, ZoneSummary, get_record_key, normalize_name
 from etcd_resize.model.events import HistoryEntry
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
+from etcd_resize.model.recovery.deleted_stacks import DeletedStack
 
 SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - not a password
 """Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""
+MAX_DELETED_STACKS = 10
+"""The number of deleted stacks that a new stack is compared with. A pipeline can leave hundreds of the same name."""
 ZONE_NOT_FOUND_CODE = "NoSuchHostedZone"
 _DEFAULT_JSON_KEY = "password"
 """The JSON key under which Secrets Manager itself stores a password."""
@@ -65,18 +68,50 @@ def list_stack_history(cloudformation: Any, stack_id: str, since: float) -> list
     return entries[::-1]
 
 
-def iter_deleted_stacks_that_failed_to_create(cloudformation: Any, name: str) -> Iterator[Mapping[str, Any]]:
-    """Yield the earlier stacks with this name that failed to create and were then deleted, newest first.
-
-    The descriptions are in the format of DescribeStacks. The iteration ends at the most recent stack that was
-    created successfully. CloudFormation keeps deleted stacks for 90 days.
-    """
+def list_deleted_stack_ids(cloudformation: Any, name: str) -> list[str]:
+    """Return the IDs of the deleted stacks with this name, newest first. CloudFormation keeps them for 90 days."""
     deleted = paginate(
         cloudformation, "list_stacks", "StackSummaries", StackStatusFilter=[StackStatus.DELETE_COMPLETE]
     )
     same_name = [stack for stack in deleted if stack["StackName"] == name]
-    for stack in sorted(same_name, key=lambda stack: stack["CreationTime"], reverse=True):
-        stack_id = stack["StackId"]
+    same_name.sort(key=lambda stack: stack["CreationTime"], reverse=True)
+    return [stack["StackId"] for stack in same_name]
+
+
+def list_deleted_stacks_that_ran(
+    cloudformation: Any, name: str, limit: int = MAX_DELETED_STACKS
+) -> list[DeletedStack]:
+    """Return the last deleted cluster stacks with this name whose creation had succeeded, newest first."""
+    stack_ids = list_deleted_stack_ids(cloudformation, name)
+    stacks = (_describe_deleted_stack_if_it_ran(cloudformation, stack_id) for stack_id in stack_ids)
+    return list(islice(filter(None, stacks), limit))
+
+
+def _describe_deleted_stack_if_it_ran(cloudformation: Any, stack_id: str) -> DeletedStack | None:
+    """Return a deleted stack, or None if its creation had failed, or if it is not the stack of a cluster."""
+    bucket = ""
+    for event in iter_stack_events(cloudformation, stack_id):
+        # A deleted stack may have no outputs, but the events of its deletion name the bucket.
+        if event["LogicalResourceId"] == "Snapshots":
+            bucket = bucket or event["PhysicalResourceId"]
+        if event["PhysicalResourceId"] == stack_id and event["ResourceStatus"] in _COMPLETE_STATUSES:
+            break
+    else:
+        return None
+
+    parameters = parse_stack_parameters(cloudformation.describe_stacks(StackName=stack_id)["Stacks"][0])
+    if "ClusterSize" not in parameters:
+        return None
+    return DeletedStack(stack_id, parameters.get("RestoreFrom", ""), bucket)
+
+
+def iter_deleted_stacks_that_failed_to_create(cloudformation: Any, name: str) -> Iterator[Mapping[str, Any]]:
+    """Yield the earlier stacks with this name that failed to create and were then deleted, newest first.
+
+    The descriptions are in the format of DescribeStacks. The iteration ends at the most recent stack that was
+    created successfully.
+    """
+    for stack_id in list_deleted_stack_ids(cloudformation, name):
         events = iter_stack_events(cloudformation, stack_id)
         statuses = {event["ResourceStatus"] for event in events if event["PhysicalResourceId"] == stack_id}
         if StackStatus.CREATE_IN_PROGRESS in statuses and not statuses & _COMPLETE_STATUSES:

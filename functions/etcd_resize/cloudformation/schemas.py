@@ -41,6 +41,7 @@ from etcd_resize.model.formats.parsers import (
 )
 from etcd_resize.model.formats.versions import parse_release_number
 from etcd_resize.model.identity import Identity
+from etcd_resize.model.recovery.deleted_stacks import remove_confirmation
 from etcd_resize.model.recovery.preview import LEASE_POLICIES, LEASES_AUTO
 from etcd_resize.model.specs import ADVERTISED_NAME
 from etcd_resize.model.urls import is_tls
@@ -273,7 +274,7 @@ def _build_settings(values: Mapping[str, Any]) -> Settings:
         image_id=values["ImageId"],
         volume_gib=values["VolumeSize"],
         quota=values["QuotaBackendBytes"],
-        restore_from=values["RestoreFrom"].removeprefix("off"),
+        restore_from=remove_confirmation(values["RestoreFrom"]).removeprefix("off"),
         restore_leases=values["RestoreLeases"],
         copy_bucket=values["SnapshotCopyBucket"],
         snapshot_key=values["SnapshotKeyArn"],

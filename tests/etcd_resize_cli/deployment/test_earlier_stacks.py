@@ -120,3 +120,21 @@ def test_restore_advises_new_certificates_only_for_a_new_authority(parameter: st
 
     terminal.check_exit_status()
     assert ("\n  etcd-resize --stack orders client add NAME\n" in terminal.output) == is_new
+
+
+@pytest.mark.parametrize("argument", [NEWEST, f"{NEWEST}@confirm-expired"])
+@pytest.mark.parametrize(
+    ("status", "confirmation"), [("CREATE_COMPLETE", "@confirm-1"), ("ROLLBACK_COMPLETE", "")]
+)
+def test_restore_confirms_the_snapshot_of_a_deleted_stack_that_ran(
+    argument: str, status: str, confirmation: str
+) -> None:
+    account = FakeAccount()
+    account.responses["head_object"] = {"ContentLength": 1}
+    account.responses["get_object"] = build_error("AccessDenied", status=403)
+    deleted = account.cloudformation.add_stack(parameters={"ClusterSize": "1", "RestoreFrom": NEWEST})
+    deleted.set_status(status, "DELETE_COMPLETE")
+
+    account.run(f"etcd-resize restore {argument} --yes").check_exit_status()
+
+    assert account.cloudformation.find_stack("etcd").parameters["RestoreFrom"] == NEWEST + confirmation

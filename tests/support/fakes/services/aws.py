@@ -15,6 +15,7 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.events import HistoryEntry
 from etcd_resize.model.identity import DesiredMember
 from etcd_resize.model.plan import Clock
+from etcd_resize.model.recovery.deleted_stacks import DeletedStack
 from tests.support.fakes.builders import events
 from tests.support.fakes.hooks import do_nothing
 from tests.support.fakes.services.stack_history import FakeStackHistory
@@ -175,6 +176,8 @@ class FakeStacks:
     """The nested stacks, by ID."""
     failed: list[Mapping[str, str]] = field(default_factory=list)
     """The parameters of earlier stacks with this name whose creation failed."""
+    deleted: list[DeletedStack] = field(default_factory=list)
+    """The deleted stacks with this name that had run, newest first."""
     updates: list[dict[str, str]] = field(default_factory=list)
     broken: str = ""
     history: FakeStackHistory = field(default_factory=FakeStackHistory)
@@ -204,6 +207,9 @@ class FakeStacks:
 
     def list_parameters_of_failed_stacks(self, name: str) -> list[Mapping[str, str]]:
         return self.failed if name == "etcd" else []
+
+    def list_deleted_stacks(self, name: str, limit: int | None = None) -> list[DeletedStack]:
+        return self.deleted[:limit] if name == "etcd" else []
 
     def update_parameters(self, name: str, changed: Mapping[str, str], token: str) -> None:
         assert name == "etcd"
