@@ -97,7 +97,8 @@ def confirm_repeated_snapshot(account: Account, name: str, uri: str) -> str:
     """Return the value of ``RestoreFrom`` with which a new stack accepts a snapshot that the user has just named."""
     with denials.skip_on_error(_LOOKUP_PURPOSE, CommandError, warn_if_denied=False):
         deleted = list_deleted_stacks_that_ran(account.client("cloudformation"), name)
-        if recreation.is_unconfirmed_repetition(uri, deleted):
+        is_repeated = recreation.is_unconfirmed_repetition(uri, deleted)
+        if is_repeated and recreation.may_be_snapshot_of_earlier_stack(uri, deleted):
             return deleted[0].add_confirmation(uri)
     return uri
 

@@ -6,7 +6,7 @@ import shlex
 
 import pytest
 
-from etcd_resize_cli.deployment.earlier_stacks import is_snapshot_of_same_name
+from etcd_resize_cli.deployment.earlier_stacks import confirm_repeated_snapshot, is_snapshot_of_same_name
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCOUNT_ID, REGION, build_error
 
@@ -138,3 +138,13 @@ def test_restore_confirms_the_snapshot_of_a_deleted_stack_that_ran(
     account.run(f"etcd-resize restore {argument} --yes").check_exit_status()
 
     assert account.cloudformation.find_stack("etcd").parameters["RestoreFrom"] == NEWEST + confirmation
+
+
+def test_snapshot_of_production_gets_no_confirmation() -> None:
+    account = FakeAccount()
+    deleted = account.cloudformation.add_stack(
+        "staging", parameters={"ClusterSize": "1", "RestoreFrom": NEWEST}
+    )
+    deleted.set_status("CREATE_COMPLETE", "DELETE_COMPLETE")
+
+    assert confirm_repeated_snapshot(account.connect(), "staging", NEWEST) == NEWEST

@@ -5,8 +5,11 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 
+import boto3
 import pytest
+from botocore.stub import Stubber
 
+from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Forbidden, Refused
 from etcd_resize.model.recovery.deleted_stacks import DeletedStack, remove_confirmation
 from etcd_resize.model.specs import RestoreSnapshot
@@ -31,7 +34,7 @@ SECOND = build_deleted_stack("second", JANUARY)
 
 
 @dataclass
-class RecreatedStack(FakeStack):
+class StackAfterDeletion(FakeStack):
     """A stack with the name of deleted ones."""
 
     deleted: list[DeletedStack] = field(default_factory=list)
@@ -47,7 +50,7 @@ def create_stack(restore_from: str, *deleted: DeletedStack, is_foreign: bool = F
         restorations={uri: RestoreSnapshot(uri, CHECKSUM, 4096)},
         objects_of_other_accounts={uri} if is_foreign else set(),
     )
-    return RecreatedStack(settings={"RestoreFrom": restore_from}, bucket=bucket, deleted=list(deleted))
+    return StackAfterDeletion(settings={"RestoreFrom": restore_from}, bucket=bucket, deleted=list(deleted))
 
 
 def read_confirmation_from_refusal(restore_from: str, *deleted: DeletedStack) -> str:
@@ -140,3 +143,17 @@ def test_denied_lookup_blocks_no_creation(restore_from: str, monkeypatch: pytest
     world.create_cluster(1)
 
     assert "deleted stack" not in world.send_settings_event()["Warnings"]
+
+
+def test_s3_tells_whether_the_account_owns_the_bucket() -> None:
+    s3 = boto3.client("s3", "eu-west-1", aws_access_key_id="unused", aws_secret_access_key="unused")
+    folder = RestoreFolder("journal")
+    folder.__dict__["_s3"] = s3
+    request = {"Bucket": "etcd-snapshots-first", "Key": KEY, "ExpectedBucketOwner": "000000000000"}
+
+    with Stubber(s3) as stubber:
+        stubber.add_response("head_object", {}, request)
+        stubber.add_client_error("head_object", "403", http_status_code=403)
+
+        assert folder.is_in_bucket_of_account(JANUARY, "000000000000")
+        assert not folder.is_in_bucket_of_account(JANUARY, "999999999999")

@@ -36,6 +36,16 @@ def is_snapshot_of_earlier_stack(snapshot: str, deleted: Sequence[DeletedStack])
     return key.startswith(copy_folder)
 
 
+def may_be_snapshot_of_earlier_stack(snapshot: str, deleted: Sequence[DeletedStack]) -> bool:
+    """Return whether a stack of this name has taken a snapshot, though possibly in another account.
+
+    The bucket's name outlasts the 90 days for which CloudFormation remembers a deleted stack.
+    """
+    bucket, key = parse_s3_uri(snapshot)
+    has_matching_name = is_bucket_named_after_stack(bucket, parse_stack_name(deleted[0].id))
+    return (has_matching_name and is_snapshot_key(key)) or is_snapshot_of_earlier_stack(snapshot, deleted)
+
+
 def is_snapshot_key(key: str) -> bool:
     """Return whether an S3 key is in the folder in which a stack stores its own snapshots."""
     return re.fullmatch(rf"[^/]+/{SNAPSHOTS_PREFIX}[^/]+", key) is not None

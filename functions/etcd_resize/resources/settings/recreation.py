@@ -9,7 +9,6 @@ from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
 from etcd_resize.errors import Refused
 from etcd_resize.model.aws.stack_description import parse_stack_name
-from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery.deleted_stacks import DeletedStack, remove_confirmation
 from etcd_resize.planning.recovery import recreation
@@ -50,9 +49,7 @@ def _find_stack_with_newer_data(services: Services, request: Request) -> Deleted
     if recreation.is_snapshot_of_earlier_stack(snapshot, deleted):
         return deleted[0]
 
-    # The bucket's name outlasts the 90 days for which CloudFormation remembers a deleted stack.
-    bucket, key = parse_s3_uri(snapshot)
-    if not (recreation.is_bucket_named_after_stack(bucket, name) and recreation.is_snapshot_key(key)):
+    if not recreation.may_be_snapshot_of_earlier_stack(snapshot, deleted):
         return None
 
     # Staging and production can have the same name in two accounts.
