@@ -14,6 +14,7 @@ from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.fake_account import REGION, FakeAccount
 from tests.support.account.services import build_error
 from tests.support.account.services.stacks import ResourceRecord
+from tests.support.checkout.doc_pages import read_commands_inline
 
 KEY, OTHER_KEY = (f"arn:aws:kms:{REGION}:000000000000:key/{name}" for name in ("parked", "other"))
 ERRORS = {
@@ -94,3 +95,14 @@ def test_new_stack_may_read_a_snapshot_that_the_user_may_not(account: FakeAccoun
         "AccessDenied", f"may not perform kms:Decrypt on {KEY}", 403
     )
     assert not list(check_new_keys(account.connect(), "etcd", RESTORING, StackParameters()))
+
+
+def test_documented_commands_enable_a_key_that_is_pending_deletion(account: FakeAccount) -> None:
+    commands = read_commands_inline("docs/incidents/failed-snapshot.md", "aws kms")
+    assert commands == read_commands_inline("docs/reference/errors.md", "aws kms")
+    account.kms.keys[KEY] = "PendingDeletion"
+
+    for command in commands:
+        account.run(command.replace("KEY", KEY))
+
+    assert account.kms.keys[KEY] == "Enabled"
