@@ -239,6 +239,7 @@ def _run_command_and_report_errors(
     try:
         spec = SUBCOMMANDS[arguments.command]
         options = typed_options = read_global_options(arguments)
+        _require_stack_option_with_yes(arguments)
         if not (spec.creates_environment and selection.chooses_new_environment(options)):
             options = selection.resolve_global_options(options, needs_stack=spec.needs_stack)
         vars(arguments).update(options.target)
@@ -289,6 +290,13 @@ def _run_command_and_report_errors(
         return 1
     denials.warn_about_skipped_steps()
     return status
+
+
+def _require_stack_option_with_yes(arguments: argparse.Namespace) -> None:
+    """Raise CommandError if the subcommand needs ``--stack`` with ``--yes``, and the user has not typed it."""
+    spec = SUBCOMMANDS[arguments.command]
+    if spec.needs_stack_option_with_yes and arguments.yes and not read_global_options(arguments).stack:
+        raise CommandError(f"{spec.name} --yes destroys data without a question, so it needs --stack")
 
 
 def _get_stack_name(options: GlobalOptions, origin: str) -> str:

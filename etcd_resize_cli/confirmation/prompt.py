@@ -15,7 +15,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.confirmation.baseline import Baseline
-from etcd_resize_cli.confirmation.terms import Terms
+from etcd_resize_cli.confirmation.terms import Terms, compare_terms
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal.activity import hide_activity
 from etcd_resize_cli.terminal.output import print_text
@@ -56,6 +56,21 @@ class Prompt:
         Raise CommandError if the user declines, or if the stack or its stored state has changed meanwhile.
         """
         self.confirm(shown=None, observe=_observe_nothing, get_terms=_get_empty_terms)
+
+
+def confirm_without_stack(
+    name: str, action: str, shown: _T, observe: Callable[[], _T], get_terms: Callable[[_T], Terms]
+) -> _T:
+    """Ask like ``Prompt.confirm`` about the deleted stacks of a name, for which only the terms can be compared."""
+    abort_message = Prompt.abort_message
+    _ask_for_stack_name(name, action, abort_message)
+
+    current = observe()
+    if differences := compare_terms(get_terms(shown), get_terms(current)):
+        lines = [f"{abort_message}, because your confirmation no longer holds:"]
+        lines += [f"- {difference}" for difference in differences]
+        raise CommandError("\n".join([*lines, "To see the new list, run this command again."]))
+    return current
 
 
 def _observe_nothing() -> None:

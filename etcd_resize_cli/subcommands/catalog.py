@@ -60,6 +60,8 @@ class SubcommandSpec:
     """Whether its runs are recorded in the command history. That is necessary if ``status`` can suggest it."""
     creates_environment: bool = False
     """Whether the global options may name an environment of samconfig that does not exist yet."""
+    needs_stack_option_with_yes: bool = False
+    """Whether ``--yes`` needs ``--stack``, because neither a default nor a file may choose what is destroyed."""
     output: Output = Output.MESSAGES
     output_by_option: Mapping[str, Output] = field(default_factory=dict)
     """The options that change the kind of output, by their attribute names. The first one that is set applies."""
@@ -132,6 +134,13 @@ SUBCOMMANDS_BY_HELP_SECTION = {
             "delete the cluster; its snapshots stay",
             own_template=OwnTemplateNeeds(),
             is_recorded=True,
+        ),
+        SubcommandSpec(
+            "purge",
+            "destroy the snapshots and the KMS keys that deleted stacks have left",
+            own_template=OwnTemplateNeeds(),
+            accepts_any_stack=True,
+            needs_stack_option_with_yes=True,
         ),
     ),
     "connect applications": (

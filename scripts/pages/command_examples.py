@@ -29,6 +29,7 @@ EXAMPLES = {
         "": "etcd-resize adopt --dry-run",
     },
     "delete": {"": "etcd-resize delete --stack etcd-test"},
+    "purge": {"": "etcd-resize purge --stack etcd-test --dry-run"},
     "connect": {"": 'eval "$(etcd-resize connect)"'},
     "etcdctl": {
         "": "etcd-resize etcdctl get hello",

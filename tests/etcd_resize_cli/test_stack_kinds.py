@@ -572,7 +572,7 @@ OLD_RELEASES = [
 """The releases that are too old. Three stand for those without ``Settings``, with it, and with a readable report."""
 RELEASES_WITH_REPORT = list_releases(since="0.19.0")
 LINES_FOR_ANY_RELEASE = {"why", "connect", "snapshot --list", "status --parameters"}
-LINES_WITHOUT_REFUSAL = {*LINES_FOR_ANY_RELEASE, "list", "logs etcd-1 --saved", "vpc"}
+LINES_WITHOUT_REFUSAL = {*LINES_FOR_ANY_RELEASE, "list", "logs etcd-1 --saved", "purge", "vpc"}
 
 
 def create_old_stack() -> SimulatedCluster:

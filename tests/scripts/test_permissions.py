@@ -45,6 +45,16 @@ ACTIONS_WITHOUT_GRANT = {
     "iam:ListRoles",  # `role` needs an administrator, and other commands only improve their advice with it.
     "iam:DeleteRole",  # This is no call, but the command's own function delete_role.
     "s3:PutBucketPolicy",  # Without it, a new upload bucket merely does not require TLS.
+    # `purge` needs an administrator.
+    *(
+        "kms:ListAliases",
+        "kms:PutKeyPolicy",
+        "kms:ScheduleKeyDeletion",
+        "s3:DeleteBucket",
+        "s3:ListAllMyBuckets",
+    ),
+    *("s3:GetBucketObjectLockConfiguration", "s3:GetBucketTagging", "s3:GetEncryptionConfiguration"),
+    "lambda:ListAliases",  # The command calls KMS's method of the same name.
     "lambda:GetPolicy",  # The command calls IAM's method of the same name.
 }
 GRANTED_ACTIONS = {action for grant in ALL_GRANTS for action in grant.actions.split()}

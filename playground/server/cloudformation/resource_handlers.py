@@ -325,6 +325,20 @@ class IamPolicyHandler(MinistackHandler):
             raise Failed(f"Cannot exceed quota for PolicySize: {MAX_MANAGED_POLICY_SIZE}")
 
 
+class BucketHandler(MinistackHandler):
+    """The handler for buckets, which get CloudFormation's own tags. A retained bucket keeps them."""
+
+    def create(self, request: ResourceRequest) -> ResourceResult:
+        """Create the bucket, and tag it."""
+        result = super().create(request)
+        internals.s3._bucket_tags[result.physical_id] = {
+            "aws:cloudformation:logical-id": request.logical_id,
+            "aws:cloudformation:stack-id": request.stack.id,
+            "aws:cloudformation:stack-name": request.stack.name,
+        }
+        return result
+
+
 class KmsKeyHandler(MinistackHandler):
     """The handler for KMS keys, whose key policy determines what CloudFormation may change.
 
@@ -447,6 +461,7 @@ class HandlerRegistry:
             "AWS::IAM::Role": IamPolicyHandler(),
             "AWS::KMS::Key": KmsKeyHandler(),
             "AWS::Lambda::Function": function_handler,
+            "AWS::S3::Bucket": BucketHandler(),
         }
         """The handlers for the types that AWS validates more strictly than ministack."""
         self._default_handler = MinistackHandler()

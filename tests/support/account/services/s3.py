@@ -33,6 +33,12 @@ class S3Service:
     def create_bucket(self, request: Document) -> None:
         self.buckets[request["Bucket"]] = self._region
 
+    def list_buckets(self, request: Document) -> Document:
+        names = [
+            name for name, region in self.buckets.items() if region == request.get("BucketRegion", region)
+        ]
+        return {"Buckets": [{"Name": name} for name in names]}
+
     def put_bucket_policy(self, request: Document) -> None:
         self.head_bucket(request)
         self.policies[request["Bucket"]] = request["Policy"]

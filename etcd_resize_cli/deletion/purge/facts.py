@@ -1,0 +1,125 @@
+"""Define what a purge knows about a region. This module does no I/O.
+
+A field named ``error`` has the reason why a lookup has failed. The other fields of its record are then incomplete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+
+
+@dataclass(frozen=True)
+class DeletedStack:
+    """A deleted stack that CloudFormation still has on record."""
+
+    id: str
+    is_ours: bool = False
+    """Whether it had the project's template, of any release."""
+    parameters: Mapping[str, str] = field(default_factory=dict)
+    buckets: tuple[str, ...] = ()
+    """The buckets for snapshots whose creation its events record."""
+    keys: tuple[str, ...] = ()
+    """The IDs of the KMS keys whose creation its events record, including the keys that it has replaced."""
+    nested_stack_ids: frozenset[str] = frozenset()
+    error: str = ""
+
+
+@dataclass(frozen=True)
+class ExistingStack:
+    """A stack of any kind, in any status other than ``DELETE_COMPLETE``."""
+
+    id: str
+    name: str
+    status: str
+    texts: Mapping[str, str] = field(default_factory=dict)
+    """Its parameters, outputs and physical IDs, each by a label such as ``parameter RestoreFrom``."""
+    is_cluster: bool = False
+    error: str = ""
+
+
+@dataclass(frozen=True)
+class StoredSnapshot:
+    """One version of a snapshot in a bucket."""
+
+    key: str
+    taken_at: datetime
+    size: int
+
+
+@dataclass(frozen=True)
+class BucketContents:
+    """A summary of all versions in a bucket. Its size does not depend on their number."""
+
+    version_count: int = 0
+    size: int = 0
+    last_write: datetime | None = None
+    snapshots: tuple[StoredSnapshot, ...] = ()
+    """The last snapshots, and the newest other one if it is newer than these."""
+    state_prefixes: frozenset[str] = frozenset()
+    """The folders ``<cluster>/stacks/<stack>`` that have any version."""
+    has_copies: bool = False
+    """Whether a stack has used the bucket as its ``SnapshotCopyBucket``."""
+
+
+@dataclass(frozen=True)
+class Bucket:
+    """An existing bucket that a deleted stack of the name may have left."""
+
+    name: str
+    creator_id: str = ""
+    """The ID of the stack in CloudFormation's own tag, which no user can set."""
+    has_object_lock: bool = False
+    contents: BucketContents = BucketContents()
+    secrets: tuple[str, ...] = ()
+    """The secrets in which the stack has stored the certificates of clients."""
+    error: str = ""
+
+
+@dataclass(frozen=True)
+class Key:
+    """A KMS key that a deleted stack has created, and whose deletion is not scheduled yet."""
+
+    id: str
+    aliases: tuple[str, ...] = ()
+    error: str = ""
+
+
+@dataclass(frozen=True)
+class KeyUsage:
+    """The KMS keys that a remaining bucket uses, by default or for a stored snapshot."""
+
+    bucket: str
+    keys: frozenset[str] = frozenset()
+    """The keys as S3 names them, which is by ARN or by ID."""
+    error: str = ""
+
+
+@dataclass(frozen=True)
+class Observation:
+    """One observation of what the deleted stacks of a name have left, and of everything that may still need it."""
+
+    name: str
+    deleted_stacks: tuple[DeletedStack, ...] = ()
+    existing_stacks: tuple[ExistingStack, ...] = ()
+    buckets: tuple[Bucket, ...] = ()
+    keys: tuple[Key, ...] = ()
+    key_usages: tuple[KeyUsage, ...] = ()
+    instances: Mapping[str, str] = field(default_factory=dict)
+    """The ID of the nested stack that has created each member's instance of this name, by the instance's ID."""
+    upload_buckets: tuple[str, ...] = ()
+    nested_names: tuple[str, ...] = ()
+    """The names of the deleted stacks that were nested in a stack of this name, other than a cluster's own parts."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Return whether every lookup has succeeded on which a decision depends."""
+        records: tuple[DeletedStack | ExistingStack | Bucket | Key | KeyUsage, ...] = (
+            *self.deleted_stacks,
+            *(self.existing_stacks if self.buckets or self.keys else ()),
+            *self.buckets,
+            *self.keys,
+            *self.key_usages,
+        )
+        return not any(record.error for record in records)

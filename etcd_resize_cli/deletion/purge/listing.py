@@ -1,0 +1,126 @@
+"""Describe the plan of a purge, and the resources that a purge never removes. This module does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from datetime import UTC
+from typing import NamedTuple
+
+from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR
+from etcd_resize.model.aws.copy_keys import COPY_BUCKET_PARAMETER
+from etcd_resize.model.aws.kms_keys import KEY_PARAMETERS
+from etcd_resize.model.formats.text import format_command
+from etcd_resize_cli.deletion.purge.facts import Bucket, Observation
+from etcd_resize_cli.deletion.purge.plan import PurgePlan, list_references
+from etcd_resize_cli.deletion.purge.removal import KEY_DELETION_DAYS
+from etcd_resize_cli.terminal.formatting import format_count, format_size
+
+
+class _UserResource(NamedTuple):
+    """A resource that the deleted stacks have used, but not created."""
+
+    kind: str
+    name: str
+    removal: tuple[str, ...]
+    """The arguments of the AWS CLI that remove it."""
+    may_be_shared: bool = False
+    """Whether an existing cluster may use it without naming it."""
+
+
+def describe_plan(plan: PurgePlan, observation: Observation) -> Iterator[str]:
+    """Yield the lines that say what a purge removes, what it leaves, and why."""
+    yield from _describe_stacks(observation)
+
+    if plan.buckets or plan.keys:
+        yield f"The purge removes what deleted stacks with the name {observation.name} have left:"
+    for bucket in plan.buckets:
+        yield from _describe_bucket(bucket)
+    for key in plan.keys:
+        yield f"- the KMS key {key}, which AWS deletes after {KEY_DELETION_DAYS} days"
+
+    if plan.kept:
+        yield "These resources stay:"
+    for resource in plan.kept:
+        yield f"- {resource.label}, because {'; '.join(resource.reasons)}"
+
+
+def _describe_stacks(observation: Observation) -> Iterator[str]:
+    for existing in observation.existing_stacks:
+        if existing.name == observation.name:
+            yield f"The stack {existing.name} exists, in {existing.status}. It stays, with everything that it has."
+    for deleted in observation.deleted_stacks:
+        if deleted.error:
+            yield f"Whatever the stack {deleted.id} has left stays, because {deleted.error}."
+    if observation.nested_names:
+        yield f"To purge a cluster that was nested, set --stack to its name: {', '.join(observation.nested_names)}"
+
+
+def _describe_bucket(bucket: Bucket) -> Iterator[str]:
+    contents = bucket.contents
+    versions = format_count(contents.version_count, "version")
+    ending = "and these snapshots:" if contents.snapshots else "and no snapshot"
+    yield f"- the bucket {bucket.name}, with {versions} ({format_size(contents.size)}) {ending}"
+
+    for snapshot in contents.snapshots:
+        taken_at = snapshot.taken_at.astimezone(UTC)
+        yield f"    {snapshot.key}  {taken_at:%Y-%m-%d %H:%M:%S} UTC  {format_size(snapshot.size)}"
+
+
+def describe_user_resources(observation: Observation, region: str, profile: str) -> Iterator[str]:
+    """Yield the lines that name the user's secrets, keys and buckets, and say how to remove the unused ones."""
+    resources = sorted(set(_list_user_resources(observation)))
+    if resources:
+        yield "A purge never removes the following. If nothing else needs one of them, its command does:"
+
+    has_cluster = any(stack.is_cluster for stack in observation.existing_stacks)
+    for resource in resources:
+        label = f"- the {resource.kind} {resource.name}"
+        if reference := next(list_references(resource.name, observation), ""):
+            yield f"{label}, which is in use: {reference}"
+        elif resource.may_be_shared and has_cluster:
+            yield f"{label}, which an existing cluster may use"
+        else:
+            is_bucket = resource.removal[0] == "s3"
+            yield f"{label}, after you have emptied it in the S3 console:" if is_bucket else f"{label}:"
+            yield f"    {_format_aws_command(resource.removal, _get_region(resource.name) or region, profile)}"
+
+    if any(stack.is_ours for stack in observation.deleted_stacks):
+        yield "No stack records the secrets in which you have stored the passwords of etcd's users. They stay, too."
+
+
+def _list_user_resources(observation: Observation) -> Iterator[_UserResource]:
+    own_keys = {key for stack in observation.deleted_stacks for key in stack.keys}
+    own_buckets = {bucket.name for bucket in observation.buckets}
+
+    for parameters in (stack.parameters for stack in observation.deleted_stacks if stack.is_ours):
+        if secret := parameters.get("EtcdPasswordSecret", "").partition(SECRET_KEY_SEPARATOR)[0]:
+            yield _build_secret(secret)
+
+        for key in (parameters.get(name, "") for name in KEY_PARAMETERS):
+            if key.startswith("arn:") and key.rpartition("/")[2] not in own_keys:
+                yield _UserResource("KMS key", key, ("kms", "schedule-key-deletion", "--key-id", key))
+
+        name = parameters.get(COPY_BUCKET_PARAMETER, "")
+        if name and name not in own_buckets:
+            yield _UserResource("bucket for copies", name, ("s3", "rb", f"s3://{name}"))
+
+    for bucket in observation.buckets:
+        yield from map(_build_secret, bucket.secrets)
+    for name in observation.upload_buckets:
+        yield _UserResource("bucket for uploads", name, ("s3", "rb", f"s3://{name}"), may_be_shared=True)
+
+
+def _build_secret(name: str) -> _UserResource:
+    removal = ("secretsmanager", "delete-secret", "--secret-id", name)
+    return _UserResource("secret", name, removal, may_be_shared=True)
+
+
+def _get_region(name: str) -> str:
+    """Return the region in an ARN, or an empty string for any other name."""
+    match = re.match(r"arn:[^:]+:[^:]+:([^:]+):", name)
+    return match[1] if match else ""
+
+
+def _format_aws_command(arguments: Sequence[str], region: str, profile: str) -> str:
+    return format_command("aws", *arguments, "--region", region, *(("--profile", profile) if profile else ()))

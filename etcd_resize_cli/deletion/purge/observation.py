@@ -1,0 +1,337 @@
+"""Collect the facts for a purge. This module only reads.
+
+If the stacks, the buckets or the instances cannot be listed, the error ends the command. Any other failure is recorded
+with the resource that it concerns.
+"""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import zlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import yaml
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize.aws import (
+    NOT_TERMINATED_FILTER,
+    STACK_ID_TAG,
+    find_instances,
+    format_aws_error,
+    get_error_code,
+    paginate,
+    parse_stack_parameters,
+    parse_tags,
+)
+from etcd_resize.aws.bucket.state import StateStore
+from etcd_resize.aws.queries import iter_stack_events, list_stack_resources
+from etcd_resize.errors import EtcdResizeError
+from etcd_resize.model.aws.copy_keys import COPY_BUCKET_PARAMETER
+from etcd_resize.model.aws.stack_description import parse_stack_name
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.cloudformation.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.cloudformation.snapshot_keys import SNAPSHOT_KEY_NAME
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind, classify_template
+from etcd_resize_cli.cloud.cloudformation.stacks import fetch_processed_template
+from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
+from etcd_resize_cli.cloud.session import denials
+from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import ReadPool
+from etcd_resize_cli.deletion.purge import bucket_contents
+from etcd_resize_cli.deletion.purge.bucket_contents import build_bucket_request
+from etcd_resize_cli.deletion.purge.facts import (
+    Bucket,
+    DeletedStack,
+    ExistingStack,
+    Key,
+    KeyUsage,
+    Observation,
+)
+from etcd_resize_cli.deletion.purge.plan import plan_purge
+from etcd_resize_cli.terminal.activity import report_activity
+
+AWS_ERRORS = (BotoCoreError, ClientError)
+CONCURRENT_STACK_READS = 4
+"""How many stacks are read at once. CloudFormation throttles more."""
+_BUCKET_LOGICAL_ID = "Snapshots"
+_KEY_LOGICAL_IDS = {SNAPSHOT_KEY_NAME, "CertificatesKey"}
+_BUCKET_NAME_PART = "-snapshot"
+"""A part of the name that CloudFormation generates for a cluster's bucket."""
+_SAM_BUCKET_PREFIX = "aws-sam-cli-managed-default-"
+
+
+def observe_leftovers(account: Account, name: str, failed_buckets: Collection[str] = ()) -> Observation:
+    """Return what the deleted stacks of a name have left. This run could not delete ``failed_buckets``."""
+    account.load_credentials()
+    cloudformation = account.client("cloudformation")
+    summaries = list(
+        paginate(
+            cloudformation, "list_stacks", "StackSummaries", StackStatusFilter=[StackStatus.DELETE_COMPLETE]
+        )
+    )
+    deleted_ids = [summary["StackId"] for summary in summaries if summary["StackName"] == name]
+    with ReadPool(CONCURRENT_STACK_READS) as pool:
+        deleted_stacks = tuple(pool.map(partial(_read_deleted_stack, account), deleted_ids))
+
+    listing = paginate(account.client("s3"), "list_buckets", "Buckets", BucketRegion=account.region)
+    bucket_names = [bucket["Name"] for bucket in listing]
+    existing_stacks = _read_existing_stacks(account)
+    buckets = [
+        replace(bucket, error="its deletion has failed") if bucket.name in failed_buckets else bucket
+        for bucket in _iter_buckets(account, name, deleted_stacks, existing_stacks, bucket_names)
+    ]
+    keys = [_read_key(account, key) for stack in deleted_stacks for key in stack.keys]
+
+    foreign_ids = {stack.id for stack in deleted_stacks if not (stack.is_ours or stack.error)}
+    nested_names = {summary["StackName"] for summary in summaries if summary.get("ParentId") in foreign_ids}
+    observation = Observation(
+        name,
+        deleted_stacks,
+        existing_stacks,
+        tuple(buckets),
+        tuple(filter(None, keys)),
+        instances=_find_member_instances(account, name),
+        upload_buckets=_select_upload_buckets(account, deleted_stacks, bucket_names),
+        nested_names=tuple(sorted(nested_names)),
+    )
+    return replace(observation, key_usages=_read_key_usages(account, observation, bucket_names))
+
+
+def describe_failure(purpose: str, error: Exception) -> str:
+    """Return a clause about a failed call, which takes the place of the warning about a denial."""
+    denials.dismiss(error)
+    return f"the command cannot {purpose} ({format_aws_error(error)})"
+
+
+def _read_deleted_stack(account: Account, stack_id: str) -> DeletedStack:
+    """Read a deleted stack. Only its events name the resources that it has replaced or rolled back."""
+    cloudformation = account.client("cloudformation")
+    buckets, keys, nested_ids = set(), set(), set()
+    try:
+        for event in iter_stack_events(cloudformation, stack_id):
+            logical_id, physical_id = event["LogicalResourceId"], event["PhysicalResourceId"]
+            # An imported resource has no such event.
+            if not (physical_id and event["ResourceStatus"].startswith("CREATE_")):
+                continue
+
+            if event["ResourceType"] == "AWS::S3::Bucket" and logical_id == _BUCKET_LOGICAL_ID:
+                buckets.add(physical_id)
+            elif event["ResourceType"] == "AWS::KMS::Key" and logical_id in _KEY_LOGICAL_IDS:
+                keys.add(physical_id)
+            elif event["ResourceType"] == STACK_RESOURCE_TYPE:
+                nested_ids.add(physical_id)
+
+        # A stack that only had a change set has no template.
+        if not (buckets or keys):
+            return DeletedStack(stack_id)
+
+        is_ours = classify_template(fetch_processed_template(account, stack_id)) == StackKind.PROJECT
+        (description,) = cloudformation.describe_stacks(StackName=stack_id)["Stacks"]
+    except (*AWS_ERRORS, yaml.YAMLError) as error:
+        return DeletedStack(stack_id, error=describe_failure("read it", error))
+
+    parameters = parse_stack_parameters(description)
+    return DeletedStack(
+        stack_id, is_ours, parameters, tuple(sorted(buckets)), tuple(sorted(keys)), frozenset(nested_ids)
+    )
+
+
+def _read_existing_stacks(account: Account) -> tuple[ExistingStack, ...]:
+    descriptions = list(paginate(account.client("cloudformation"), "describe_stacks", "Stacks"))
+    with ReadPool(CONCURRENT_STACK_READS) as pool:
+        return tuple(pool.map(partial(_read_existing_stack, account), descriptions))
+
+
+def _read_existing_stack(account: Account, description: Mapping[str, Any]) -> ExistingStack:
+    """Read everything in which a stack may name a bucket or a key. It may have imported one as its own resource."""
+    texts = {}
+    for entry in description.get("Parameters", ()):
+        values = (entry.get("ParameterValue", ""), entry.get("ResolvedValue", ""))
+        texts[f"parameter {entry['ParameterKey']}"] = " ".join(
+            [*values, *map(_decode_document, values)]
+        ).strip()
+    for output in description.get("Outputs", ()):
+        texts[f"output {output['OutputKey']}"] = output.get("OutputValue", "")
+
+    failure = ""
+    try:
+        for resource in list_stack_resources(account.client("cloudformation"), description["StackId"]):
+            texts[f"resource {resource['LogicalResourceId']}"] = resource.get("PhysicalResourceId", "")
+    except AWS_ERRORS as error:
+        failure = describe_failure("list its resources", error)
+
+    is_cluster = "parameter ClusterSize" in texts
+    return ExistingStack(
+        description["StackId"],
+        description["StackName"],
+        description["StackStatus"],
+        texts,
+        is_cluster,
+        failure,
+    )
+
+
+def _decode_document(value: str) -> str:
+    """Return the text of a value in base64, such as ``BaseUserData``, or an empty string for any other value."""
+    try:
+        document = base64.b64decode("".join(value.split()), validate=True)
+    except ValueError:
+        return ""
+
+    with suppress(OSError, EOFError, zlib.error):  # Most documents are not compressed.
+        document = gzip.decompress(document)
+    return document.decode(errors="replace")
+
+
+def _iter_buckets(
+    account: Account,
+    name: str,
+    deleted_stacks: Sequence[DeletedStack],
+    existing_stacks: Sequence[ExistingStack],
+    bucket_names: Collection[str],
+) -> Iterator[Bucket]:
+    """Yield the buckets that the deleted stacks have on record, and those that a forgotten stack may have left."""
+    recorded = {bucket for stack in deleted_stacks for bucket in stack.buckets}
+    existing_ids = {stack.id for stack in existing_stacks}
+
+    for bucket_name in bucket_names:
+        if bucket_name in recorded:
+            if bucket := _read_bucket(account, bucket_name, with_contents=True):
+                yield bucket
+        elif bucket_name.startswith(f"{name.lower()}{_BUCKET_NAME_PART}"):
+            bucket = _read_bucket(account, bucket_name, with_contents=False)
+            if (
+                bucket
+                and bucket.creator_id not in existing_ids
+                and parse_stack_name(bucket.creator_id) in {name, ""}
+            ):
+                yield bucket
+
+
+def _read_bucket(account: Account, name: str, *, with_contents: bool) -> Bucket | None:
+    """Return a bucket, or None if it is gone. S3 still lists a bucket for a while after its deletion."""
+    s3, request = account.client("s3"), build_bucket_request(account, name)
+    try:
+        creator_id = _read_tags(account, name).get(STACK_ID_TAG, "")
+        if not with_contents:
+            return Bucket(name, creator_id)
+
+        lock = _read_configuration(
+            s3.get_object_lock_configuration, request, "ObjectLockConfigurationNotFoundError"
+        )
+        with report_activity(f"listing the bucket {name}"):
+            contents = bucket_contents.summarize_contents(account, name)
+    except AWS_ERRORS as error:
+        if get_error_code(error) == "NoSuchBucket":
+            return None
+        return Bucket(name, error=describe_failure("read it", error))
+
+    secrets = _list_client_secrets(account, name, contents.state_prefixes)
+    return Bucket(name, creator_id, bool(lock.get("ObjectLockConfiguration")), contents, secrets)
+
+
+def _read_tags(account: Account, bucket: str) -> dict[str, str]:
+    request = build_bucket_request(account, bucket)
+    tagging = _read_configuration(account.client("s3").get_bucket_tagging, request, "NoSuchTagSet")
+    return parse_tags({"Tags": tagging.get("TagSet", ())})
+
+
+def _read_configuration(read: Any, request: Mapping[str, str], missing_code: str) -> Mapping[str, Any]:
+    """Return a part of a bucket's configuration, which is empty if S3 responds with ``missing_code``."""
+    try:
+        return dict(read(**request))
+    except ClientError as error:
+        if get_error_code(error) == missing_code:
+            return {}
+        raise
+
+
+def _list_client_secrets(account: Account, bucket: str, prefixes: Collection[str]) -> tuple[str, ...]:
+    store = StateStore(bucket, client=account.client("s3"))
+    secrets = set[str]()
+    for prefix in prefixes:
+        with denials.skip_on_error("list the clients' secrets", EtcdResizeError):
+            secrets.update(
+                issued.secret for issued in store.read_client_certificate_registry(prefix).certificates
+            )
+    return tuple(sorted(secrets - {""}))
+
+
+def _read_key(account: Account, key_id: str) -> Key | None:
+    """Return a key, or None if it is gone or pending deletion."""
+    kms = account.client("kms")
+    try:
+        if kms.describe_key(KeyId=key_id)["KeyMetadata"]["KeyState"] == "PendingDeletion":
+            return None
+        aliases = tuple(
+            alias["AliasName"] for alias in paginate(kms, "list_aliases", "Aliases", KeyId=key_id)
+        )
+    except AWS_ERRORS as error:
+        if get_error_code(error) == "NotFoundException":
+            return None
+        return Key(key_id, error=describe_failure("read it", error))
+    return Key(key_id, aliases)
+
+
+def _find_member_instances(account: Account, name: str) -> dict[str, str]:
+    filters = {"tag:aws:cloudformation:stack-name": [f"{name}-Member*"], **NOT_TERMINATED_FILTER}
+    instances = find_instances(account.client("ec2"), filters)
+    return {instance["InstanceId"]: parse_tags(instance).get(STACK_ID_TAG, "") for instance in instances}
+
+
+def _select_upload_buckets(
+    account: Account, stacks: Sequence[DeletedStack], bucket_names: Collection[str]
+) -> tuple[str, ...]:
+    prefixes = {stack.parameters.get("RolePrefix", "") for stack in stacks if stack.is_ours}
+    if not prefixes:
+        return ()
+
+    own_names = {format_upload_bucket_name(account.account_id, account.region, prefix) for prefix in prefixes}
+    return tuple(name for name in bucket_names if name in own_names or name.startswith(_SAM_BUCKET_PREFIX))
+
+
+def _read_key_usages(
+    account: Account, observation: Observation, bucket_names: Collection[str]
+) -> tuple[KeyUsage, ...]:
+    """Return the keys that the region's remaining buckets use, unless no key would be deleted anyway."""
+    plan = plan_purge(observation)
+    if not plan.keys:
+        return ()
+
+    copy_settings = [stack.parameters.get(COPY_BUCKET_PARAMETER, "") for stack in observation.deleted_stacks]
+    copy_settings += [
+        stack.texts.get(f"parameter {COPY_BUCKET_PARAMETER}", "") for stack in observation.existing_stacks
+    ]
+    copy_buckets = {setting.partition(" ")[0] for setting in copy_settings}
+
+    remaining = sorted(set(bucket_names) - {bucket.name for bucket in plan.buckets})
+    with (
+        report_activity("checking which buckets need the KMS keys"),
+        ReadPool(CONCURRENT_STACK_READS) as pool,
+    ):
+        return tuple(pool.map(partial(_read_key_usage, account, copy_buckets), remaining))
+
+
+def _read_key_usage(account: Account, copy_buckets: Collection[str], bucket: str) -> KeyUsage:
+    """Return a bucket's default key. For the bucket of a cluster or of copies, add the keys of its snapshots."""
+    try:
+        keys = bucket_contents.read_default_keys(account, bucket)
+        if bucket in copy_buckets or _is_cluster_bucket(account, bucket):
+            keys |= bucket_contents.read_snapshot_keys(account, bucket)
+    except AWS_ERRORS as error:
+        if get_error_code(error) == "NoSuchBucket":
+            return KeyUsage(bucket)
+        return KeyUsage(bucket, error=describe_failure("read its encryption", error))
+    return KeyUsage(bucket, frozenset(keys))
+
+
+def _is_cluster_bucket(account: Account, bucket: str) -> bool:
+    """Return whether a bucket may be that of a cluster. CloudFormation shortens the name for a long stack name."""
+    if _BUCKET_NAME_PART in bucket:
+        return True
+    return _read_tags(account, bucket).get("aws:cloudformation:logical-id") == _BUCKET_LOGICAL_ID

@@ -1,0 +1,501 @@
+"""Test ``etcd-resize purge`` on a fake account."""
+
+from __future__ import annotations
+
+import base64
+import copy
+import gc
+import gzip
+import json
+import tracemalloc
+from collections.abc import Callable
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from etcd_resize_cli.deletion.purge.facts import Key, Observation
+from etcd_resize_cli.deletion.purge.plan import plan_purge
+from tests.support.account.deleted_stacks import (
+    LAST_SNAPSHOT,
+    WRITTEN_AT,
+    BucketRecord,
+    KeyRecord,
+    Leftovers,
+    PurgeableAccount,
+    VersionRecord,
+)
+from tests.support.account.late_answers import confirm_late, read_late_refusal
+from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, Document, build_error
+from tests.support.account.services.ec2 import InstanceRecord
+from tests.support.account.services.stacks import ResourceRecord
+from tests.support.account.terminal import Terminal
+
+PURGE = "etcd-resize purge --stack etcd --yes"
+NEW_VERSION = VersionRecord(b"new", written_at=WRITTEN_AT + timedelta(seconds=1))
+
+
+@pytest.fixture
+def account() -> PurgeableAccount:
+    return PurgeableAccount()
+
+
+@pytest.fixture
+def old(account: PurgeableAccount) -> Leftovers:
+    return account.add_cluster()
+
+
+def run_without_change(
+    account: PurgeableAccount, line: str = PURGE, terminal: Terminal | None = None
+) -> Terminal:
+    before = copy.deepcopy((account.buckets, account.keys))
+    terminal = account.run(line, terminal)
+    assert (account.buckets, account.keys) == before, terminal.output
+    return terminal
+
+
+def check_only_key_stays(account: PurgeableAccount, old: Leftovers, reason: str) -> None:
+    terminal = account.run(PURGE)
+    assert old.bucket not in account.buckets
+    assert account.keys[old.key].state == "Enabled"
+    assert not account.keys[old.key].allows_deletion
+    assert reason in terminal.stdout
+
+
+def add_versions(bucket: BucketRecord, count: int) -> None:
+    version = VersionRecord(b"x")
+    bucket.versions |= {(f"etcd/snapshots/2026-{number}.db", "1"): version for number in range(count)}
+
+
+# --- What is removed ---
+
+
+@pytest.mark.parametrize(
+    "status", ["CREATE_COMPLETE", "ROLLBACK_COMPLETE", "DELETE_IN_PROGRESS", "DELETE_FAILED"]
+)
+def test_only_the_leftovers_of_deleted_stacks_of_the_name_are_removed(
+    account: PurgeableAccount, old: Leftovers, status: str
+) -> None:
+    account.add_cluster(RestoreFrom=f"s3://{old.bucket}/{LAST_SNAPSHOT}", SnapshotKeyArn=old.key_arn)
+    others = [account.add_cluster("etcd", status), account.add_cluster("etcd-2"), account.add_cluster("Etcd")]
+
+    terminal = account.run("etcd-resize purge")
+
+    assert terminal.exit_status == 0, terminal.output
+    assert [*account.buckets] == [other.bucket for other in others]
+    assert account.list_usable_keys() == [other.key for other in others]
+    assert f"The stack etcd exists, in {status}" in terminal.stdout
+    assert not [other for other in others if other.bucket in terminal.output]
+    assert {request["PendingWindowInDays"] for request in account.list_requests("schedule_key_deletion")} == {
+        30
+    }
+    assert {request["ExpectedBucketOwner"] for request in account.list_requests("delete_objects")} == {
+        ACCOUNT_ID
+    }
+    assert "nothing to remove" in run_without_change(account).stdout
+
+
+def test_replaced_keys_are_removed_but_not_what_the_user_has_added_or_imported(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    for logical_id, key, status in (
+        ("SnapshotKey", "repaired", "CREATE_COMPLETE"),
+        ("SnapshotKey", "rolled-back", "CREATE_IN_PROGRESS"),
+        ("CertificatesKey", "retained", "CREATE_COMPLETE"),
+        ("SnapshotKey", "imported", "IMPORT_COMPLETE"),
+        ("UsersKey", "added", "CREATE_COMPLETE"),
+    ):
+        old.stack.add_event(logical_id, ResourceRecord("AWS::KMS::Key", key, status))
+        account.keys[key] = KeyRecord()
+    old.stack.add_event("SnapshotKey", ResourceRecord("AWS::KMS::Key", "gone"))
+    old.stack.add_event("SnapshotKey", ResourceRecord("AWS::KMS::Key", "", "CREATE_FAILED"))
+    old.stack.add_event("UsersBucket", ResourceRecord("AWS::S3::Bucket", "added"))
+    account.buckets["added"] = BucketRecord({"aws:cloudformation:stack-id": old.stack.id})
+
+    assert account.run(PURGE).exit_status == 0
+    assert account.list_usable_keys() == ["imported", "added"]
+    assert [*account.buckets] == ["added"]
+
+
+def test_empty_bucket_of_a_failed_creation_is_removed(account: PurgeableAccount, old: Leftovers) -> None:
+    account.buckets[old.bucket].versions.clear()
+    assert account.run("etcd-resize purge").exit_status == 0
+    assert not account.buckets
+
+
+def test_dry_run_lists_each_thing_and_each_last_snapshot(account: PurgeableAccount, old: Leftovers) -> None:
+    hourly = "etcd/snapshots/20270101T130000Z-r8-etcd-1.db"
+    account.buckets[old.bucket].versions[hourly, "1"] = VersionRecord(b"x")
+
+    terminal = run_without_change(account, f"{PURGE} --dry-run")
+
+    assert terminal.exit_status == 0
+    assert f"{LAST_SNAPSHOT}  2027-01-01 12:00:00 UTC  20 KiB" in terminal.stdout
+    assert all(name in terminal.stdout for name in (old.bucket, old.key, hourly, "4 versions"))
+
+
+def test_resources_of_the_user_are_named_with_commands_unless_they_are_in_use(
+    account: PurgeableAccount,
+) -> None:
+    key = f"arn:aws:kms:us-east-1:{ACCOUNT_ID}:key/users-key"
+    old = account.add_cluster(
+        SnapshotCopyKeyArn=key, SnapshotCopyBucket="copies", EtcdPasswordSecret="etcd/root:SecretString:word"
+    )
+    registry = {
+        "certificates": [{"name": "a", "serial": "1", "expires": 1, "authorities": [1], "secret": "etcd/a"}]
+    }
+    account.buckets[old.bucket].versions["etcd/stacks/etcd/clients.json", "1"] = VersionRecord(
+        json.dumps(registry).encode()
+    )
+    uploads = f"etcd-resize-{ACCOUNT_ID}-eu-west-1"
+    account.buckets |= {"copies": BucketRecord(), uploads: BucketRecord()}
+
+    listing = account.run(f"{PURGE} --dry-run").stdout
+    assert [line.strip() for line in listing.splitlines() if line.startswith("    aws ")] == [
+        f"aws kms schedule-key-deletion --key-id {key} --region us-east-1",
+        "aws s3 rb s3://copies --region eu-west-1",
+        f"aws s3 rb s3://{uploads} --region eu-west-1",
+        "aws secretsmanager delete-secret --secret-id etcd/a --region eu-west-1",
+        "aws secretsmanager delete-secret --secret-id etcd/root --region eu-west-1",
+    ]
+
+    account.add_cluster("other", "CREATE_COMPLETE", SnapshotCopyKeyArn=key, SnapshotCopyBucket="copies")
+    assert "    aws " not in account.run(PURGE).stdout
+    assert {"copies", uploads} <= account.buckets.keys()
+
+
+# --- What stays ---
+
+
+@pytest.mark.parametrize(
+    ("parameter", "format_value"),
+    [
+        ("RestoreFrom", lambda bucket: f"s3://{bucket}/{LAST_SNAPSHOT}"),
+        ("ExistingTlsBucketKey", lambda bucket: f"{bucket}/etcd/ca"),
+        ("SnapshotCopyBucket", str),
+        ("Anything", lambda bucket: f"https://{bucket.upper()}.s3.amazonaws.com/a"),
+        ("BaseUserData", lambda bucket: base64.encodebytes(f"{'#' * 70} s3://{bucket}/a".encode()).decode()),
+        ("BaseUserData", lambda bucket: base64.b64encode(gzip.compress(bucket.encode() * 9)).decode()),
+    ],
+    ids=["uri", "path", "name", "url", "base64", "gzip"],
+)
+def test_bucket_that_a_parameter_names_stays_with_its_key(
+    account: PurgeableAccount, old: Leftovers, parameter: str, format_value: Callable[[str], str]
+) -> None:
+    account.cloudformation.add_stack(
+        "app", parameters={parameter: format_value(old.bucket)}, details={"ParentId": "parent"}
+    )
+    terminal = run_without_change(account)
+    assert f"the stack app names it in its parameter {parameter}" in terminal.stdout
+    assert f"the bucket {old.bucket} remains" in terminal.stdout
+    assert terminal.exit_status == 0
+
+
+@pytest.mark.parametrize("place", ["resource", "output", "parameter"])
+def test_bucket_that_a_stack_has_imported_or_looked_up_stays(
+    account: PurgeableAccount, old: Leftovers, place: str
+) -> None:
+    resolved = {"ParameterKey": "Data", "ParameterValue": "/ssm/name", "ResolvedValue": old.bucket}
+    fields: Document = {
+        "resource": {"resources": {"Data": ResourceRecord("AWS::S3::Bucket", old.bucket, "IMPORT_COMPLETE")}},
+        "output": {"outputs": {"Data": old.bucket}},
+        "parameter": {"details": {"Parameters": [resolved]}},
+    }
+    account.cloudformation.add_stack("app", **fields[place])
+    assert f"its {place} Data" in run_without_change(account).stdout
+
+
+@pytest.mark.parametrize(
+    ("key", "reason"),
+    [
+        ("orders/stacks/borrower/state.json", "the state of the stack borrower"),
+        ("etcd/stacks/etcd-2/settings.json", "the state of the stack etcd-2"),
+        (f"{ACCOUNT_ID}/us-east-1/far/parameters.json", "bucket for copies"),
+    ],
+)
+def test_bucket_with_the_data_of_another_stack_stays(
+    account: PurgeableAccount, old: Leftovers, key: str, reason: str
+) -> None:
+    account.buckets[old.bucket].versions[key, "1"] = VersionRecord()
+    assert reason in run_without_change(account).stdout
+
+
+def test_bucket_with_object_lock_stays(account: PurgeableAccount, old: Leftovers) -> None:
+    account.buckets[old.bucket].has_object_lock = True
+    assert "Object Lock" in run_without_change(account).stdout
+
+
+@pytest.mark.parametrize("tags", [{}, {"aws:cloudformation:stack-id": "another"}])
+def test_bucket_whose_name_was_taken_again_stays(
+    account: PurgeableAccount, old: Leftovers, tags: dict[str, str]
+) -> None:
+    account.buckets[old.bucket].tags = tags
+    assert "another bucket with the same name" in run_without_change(account).stdout
+
+
+def test_bucket_of_a_forgotten_stack_is_named_and_stays(account: PurgeableAccount, old: Leftovers) -> None:
+    del account.cloudformation.stacks[old.stack.id]
+    assert (
+        f"the bucket {old.bucket}, because CloudFormation has no record" in run_without_change(account).stdout
+    )
+
+
+def test_key_without_a_record_stays() -> None:
+    plan = plan_purge(Observation("etcd", keys=(Key("unknown"),)))
+    assert (plan.keys, len(plan.kept)) == ((), 1)
+
+
+def test_leftovers_of_another_template_stay(account: PurgeableAccount, old: Leftovers) -> None:
+    old.stack.template = {"Resources": {"Snapshots": {"Type": "AWS::S3::Bucket"}}}
+    assert "project's template" in run_without_change(account).stdout
+
+
+def test_parent_leads_to_the_name_of_its_nested_cluster(account: PurgeableAccount) -> None:
+    parent = account.cloudformation.add_stack("etcd", "DELETE_COMPLETE", template={"Resources": {}})
+    nested = account.add_cluster("etcd-Cluster-ABCDEF")
+    summaries = [parent.describe(), nested.stack.describe() | {"ParentId": parent.id}]
+    account.responses["list_stacks"] = {"StackSummaries": summaries}
+
+    assert "set --stack to its name: etcd-Cluster-ABCDEF" in run_without_change(account).stdout
+    account.run("etcd-resize purge --stack etcd-Cluster-ABCDEF --yes")
+    assert not account.buckets
+
+
+def test_stack_that_is_still_described_keeps_everything(account: PurgeableAccount, old: Leftovers) -> None:
+    description = old.stack.describe() | {"StackStatus": "DELETE_IN_PROGRESS"}
+    account.responses["describe_stacks"] = {"Stacks": [description]}
+    assert "still shows its stack" in run_without_change(account).stdout
+
+
+def test_instance_keeps_the_leftovers_of_its_own_stack_only(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    account.add_cluster()
+    live = account.add_cluster(status="CREATE_COMPLETE")
+    account.cloudformation.add_stack(live.member_stack_id)
+    account.ec2.instances["i-left"] = InstanceRecord(stack_id=old.member_stack_id, state="stopped")
+    account.ec2.instances["i-live"] = InstanceRecord(stack_id=live.member_stack_id)
+
+    assert "the instance i-left" in account.run(PURGE).stdout
+    assert [*account.buckets] == [old.bucket, live.bucket]
+    assert account.list_usable_keys() == [old.key, live.key]
+
+
+def test_instance_of_an_unknown_stack_keeps_everything_until_it_is_terminated(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    account.ec2.instances["i-left"] = InstanceRecord(stack_id=f"{old.member_stack_id}0")
+    assert "the instance i-left" in run_without_change(account).stdout
+
+    account.ec2.instances["i-left"].state = "terminated"
+    account.run(PURGE)
+    assert not account.buckets
+
+
+@pytest.mark.parametrize("form", ["key", "key_arn"])
+def test_key_that_a_parameter_names_stays(account: PurgeableAccount, old: Leftovers, form: str) -> None:
+    account.cloudformation.add_stack("app", parameters={"SnapshotKeyArn": getattr(old, form)})
+    check_only_key_stays(account, old, "its parameter SnapshotKeyArn")
+
+
+def test_key_with_an_alias_stays(account: PurgeableAccount, old: Leftovers) -> None:
+    account.keys[old.key].aliases = ("alias/shared",)
+    check_only_key_stays(account, old, "alias/shared")
+
+
+def test_default_key_of_any_bucket_stays(account: PurgeableAccount, old: Leftovers) -> None:
+    account.buckets["photos"] = BucketRecord(default_key=old.key)
+    check_only_key_stays(account, old, "the bucket photos is encrypted with it")
+
+
+@pytest.mark.parametrize("name", ["other-snapshots-1", "shortened", "copies"])
+def test_key_of_an_older_snapshot_in_a_remaining_bucket_stays(
+    account: PurgeableAccount, old: Leftovers, name: str
+) -> None:
+    account.cloudformation.add_stack("other", parameters={"SnapshotCopyBucket": "copies"})
+    tags = {"aws:cloudformation:logical-id": "Snapshots"} if name == "shortened" else {}
+    account.buckets[name] = BucketRecord(
+        tags, versions={(LAST_SNAPSHOT, "1"): VersionRecord(b"x", old.key_arn)}
+    )
+    check_only_key_stays(account, old, f"the bucket {name} is encrypted with it")
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        *("list_stacks", "describe_stacks", "describe_stack_events", "get_template", "list_stack_resources"),
+        *("list_buckets", "get_bucket_tagging", "get_object_lock_configuration", "list_object_versions"),
+        *("describe_instances", "delete_bucket", "delete_objects"),
+    ],
+)
+@pytest.mark.parametrize(
+    "error", [ACCESS_DENIED, build_error("InternalError", status=500)], ids=["denied", "failed"]
+)
+def test_failed_call_leaves_everything(
+    account: PurgeableAccount, old: Leftovers, operation: str, error: Exception
+) -> None:
+    account.cloudformation.add_stack("app")
+    account.responses[operation] = error
+    terminal = run_without_change(account)
+    assert terminal.exit_status == 1
+    assert "administrator" in terminal.stderr
+
+
+@pytest.mark.parametrize(
+    "operation", ["describe_key", "list_aliases", "get_bucket_encryption", "head_object"]
+)
+def test_denied_lookup_leaves_the_key(account: PurgeableAccount, old: Leftovers, operation: str) -> None:
+    account.add_cluster("other")
+    account.responses[operation] = ACCESS_DENIED
+    check_only_key_stays(account, old, "the command cannot read")
+    assert account.run(PURGE).exit_status == 1
+
+
+# --- The confirmation ---
+
+
+def test_wrong_answer_removes_nothing(account: PurgeableAccount, old: Leftovers) -> None:
+    assert run_without_change(account, "etcd-resize purge", Terminal(lambda _: "yes")).exit_status == 1
+
+
+@pytest.mark.parametrize("options", ["", "--stack ''", "--config-file {file}", "--stack {id}"])
+def test_yes_needs_a_typed_name(
+    account: PurgeableAccount, old: Leftovers, options: str, tmp_path: Path
+) -> None:
+    file = tmp_path / "samconfig.toml"
+    file.write_text('version = 0.1\n[default.global.parameters]\nstack_name = "etcd"\n')
+
+    terminal = run_without_change(
+        account, f"etcd-resize purge --yes {options.format(file=file, id=old.stack.id)}"
+    )
+    assert "--stack" in terminal.error
+
+
+@pytest.mark.parametrize("change", ["stack", "key", "bucket", "object"])
+def test_answer_does_not_cover_what_has_appeared_since(
+    account: PurgeableAccount, old: Leftovers, change: str
+) -> None:
+    def add_key() -> None:
+        old.stack.add_event("SnapshotKey", ResourceRecord("AWS::KMS::Key", "new"))
+        account.keys["new"] = KeyRecord()
+
+    def add_empty_bucket() -> None:
+        new = account.add_cluster()
+        account.buckets[new.bucket].versions.clear()
+        del account.keys[new.key]
+
+    changes: dict[str, Callable[[], object]] = {
+        "stack": account.add_cluster,
+        "key": add_key,
+        "bucket": add_empty_bucket,
+        "object": lambda: account.buckets[old.bucket].versions.update({("saved.db", "1"): NEW_VERSION}),
+    }
+    assert "no longer holds" in read_late_refusal(account, "etcd-resize purge", changes[change])
+
+
+def test_restore_that_begins_during_the_question_keeps_its_snapshot(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    def restore() -> None:
+        account.add_cluster("new", "CREATE_IN_PROGRESS", RestoreFrom=f"s3://{old.bucket}/{LAST_SNAPSHOT}")
+
+    assert f"Left the bucket {old.bucket}" in confirm_late(account, "etcd-resize purge", restore)
+    assert len(account.buckets[old.bucket].versions) == 3
+    assert old.key in account.list_usable_keys()
+
+
+# --- The removal ---
+
+
+def test_version_that_s3_keeps_also_keeps_each_key_that_it_needs(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    stuck = account.add_cluster()
+    account.add_cluster()
+    account.buckets[stuck.bucket].versions[LAST_SNAPSHOT, "1"] = VersionRecord(
+        b"x", old.key_arn, is_locked=True
+    )
+
+    terminal = account.run(PURGE)
+
+    assert f"S3 keeps {LAST_SNAPSHOT}" in terminal.error
+    assert [*account.buckets] == [stuck.bucket]
+    assert account.list_usable_keys() == [old.key, stuck.key]
+
+
+def test_object_that_is_written_during_the_purge_stops_it(account: PurgeableAccount, old: Leftovers) -> None:
+    versions = account.buckets[old.bucket].versions
+
+    def write_object(operation: str, _request: Document) -> None:
+        if operation == "delete_objects":
+            versions["saved.db", "1"] = NEW_VERSION
+
+    account.before_call = write_object
+    assert "saved.db was written" in account.run(PURGE).error
+    assert [*versions] == [("saved.db", "1")]
+    assert account.list_usable_keys() == [old.key]
+
+
+def test_deletion_without_an_effect_is_not_repeated_forever(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    account.responses["delete_objects"] = {"Deleted": []}
+    assert "still lists" in run_without_change(account).error
+
+
+def test_key_stays_if_the_emptied_bucket_cannot_be_deleted(account: PurgeableAccount, old: Leftovers) -> None:
+    account.responses["delete_bucket"] = build_error("BucketNotEmpty", status=409)
+    assert account.run(PURGE).exit_status == 1
+    assert account.keys[old.key] == KeyRecord()
+
+
+@pytest.mark.parametrize("operation", ["delete_objects", "put_key_policy", "schedule_key_deletion"])
+def test_interrupted_purge_can_be_repeated(account: PurgeableAccount, old: Leftovers, operation: str) -> None:
+    account.fail_once(operation, KeyboardInterrupt())
+    assert "run this command again" in account.run(PURGE).error
+
+    assert account.run(PURGE).exit_status == 0
+    assert (account.buckets, account.list_usable_keys()) == ({}, [])
+
+
+def test_purge_waits_for_the_new_key_policy_but_not_forever(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    account.responses["schedule_key_deletion"] = build_error("AccessDeniedException")
+    assert "cannot schedule the deletion" in account.run(PURGE).error
+
+    account.fail_once("schedule_key_deletion", build_error("AccessDeniedException"))
+    assert account.run(PURGE).exit_status == 0
+    assert account.list_usable_keys() == []
+
+
+def test_versions_are_deleted_in_batches(account: PurgeableAccount, old: Leftovers) -> None:
+    add_versions(account.buckets[old.bucket], 2000)
+    assert account.run(PURGE).exit_status == 0
+    batches = [request["Delete"]["Objects"] for request in account.list_requests("delete_objects")]
+    assert [len(batch) for batch in batches] == [1000, 1000, 3]
+
+
+def measure_peak_memory(count: int) -> int:
+    """Return how many bytes a purge allocates at most, beyond those of the fake bucket."""
+    account = PurgeableAccount()
+    add_versions(account.buckets[account.add_cluster().bucket], count)
+    account.before_call = lambda *_: account.calls.clear()
+
+    gc.collect()
+    tracemalloc.start()
+    try:
+        terminal = account.run(PURGE)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert not account.buckets
+    assert f"Deleted {count} of {count + 3} versions" in terminal.stdout
+    return peak
+
+
+@pytest.mark.long
+def test_memory_does_not_grow_with_the_number_of_versions() -> None:
+    measure_peak_memory(5_000)  # This run loads the modules and the service models.
+    assert measure_peak_memory(100_000) < 1.5 * measure_peak_memory(10_000)

@@ -1,0 +1,94 @@
+"""Test that a purge removes what deleted stacks have left, and nothing of a cluster that runs beside them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.aws import paginate
+from playground.client.local import Playground
+from playground.load.connections import Connections
+from playground.load.world import World
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_shell import DocShell
+from tests.support.stacks.permissions import create_role
+
+pytestmark = pytest.mark.stack
+
+
+def get_key_state(playground: Playground, key: str) -> str:
+    return str(playground.client("kms").describe_key(KeyId=key)["KeyMetadata"]["KeyState"])
+
+
+def count_versions(playground: Playground, bucket: str) -> int:
+    return len([*paginate(playground.client("s3"), "list_object_versions", "Versions", Bucket=bucket)])
+
+
+def sign_in(world: World, suffix: str, *denied_actions: str) -> str:
+    """Return the shell command that signs in to a new role. Unlike the default user, a role obeys a key's policy."""
+    role = f"{world.stack}-{suffix}"
+    statements = [{"Effect": "Allow", "Action": "*", "Resource": "*"}]
+    statements += [{"Effect": "Deny", "Action": action, "Resource": "*"} for action in denied_actions]
+    create_role(world.playground, role, {"Version": "2012-10-17", "Statement": statements})
+    return f"export AWS_SESSION_TOKEN=role/{role}"
+
+
+@pytest.mark.ci
+def test_only_an_administrator_purges_a_deleted_stack(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    (preview,), (purge,) = read_command_blocks("docs/incidents/deleted-stack.md")["Purge"][:2]
+    world = new_world(playground, "purged")
+    world.resize(1)
+    outputs = playground.get_outputs(world.stack)
+    bucket, key = outputs["SnapshotsBucket"], outputs["SnapshotKey"]
+    desk = DocShell(world, tmp_path)
+    assert "nothing to remove" in desk.run_commands([f"{purge} --yes"])
+
+    world.delete()
+    version_count = count_versions(playground, bucket)
+    assert "/snapshots/last-" in desk.run_commands([preview])
+
+    refused = desk.run_commands([sign_in(world, "operator", "s3:DeleteBucket"), f"! {purge} --yes 2>&1"])
+    assert "s3:DeleteBucket" in refused
+    assert (count_versions(playground, bucket), get_key_state(playground, key)) == (version_count, "Enabled")
+
+    desk.run_commands([sign_in(world, "administrator"), purge], answers=f"{world.stack}\n")
+    assert (world.list_buckets(), get_key_state(playground, key)) == ([], "PendingDeletion")
+
+
+@pytest.mark.long
+def test_only_the_buckets_and_keys_of_a_running_stack_remain(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    third = new_world(playground, "parked-beside")
+    third.resize(1)
+    world = new_world(playground, "parked")
+    desk = DocShell(world, tmp_path)
+
+    world.resize(1)
+    first = playground.get_outputs(world.stack)
+    world.delete()
+    listing = playground.client("s3").list_objects_v2(
+        Bucket=first["SnapshotsBucket"], Prefix=f"{world.stack}/snapshots/last-"
+    )
+    world.resize(1, RestoreFrom=f"s3://{first['SnapshotsBucket']}/{listing['Contents'][-1]['Key']}")
+    second = playground.get_outputs(world.stack)
+
+    assert "its parameter RestoreFrom" in desk.run_commands(["etcd-resize purge --yes"])
+    assert len(world.list_buckets()) == 2
+
+    world.delete()
+    desk.run_commands([sign_in(world, "administrator"), "etcd-resize purge --yes"])
+
+    running = playground.get_outputs(third.stack)
+    assert (world.list_buckets(), third.list_buckets()) == ([], [running["SnapshotsBucket"]])
+    states = [get_key_state(playground, outputs["SnapshotKey"]) for outputs in (first, second, running)]
+    assert states == ["PendingDeletion", "PendingDeletion", "Enabled"]
+
+    with closing(Connections(third.client_bundle)) as connections:
+        connections.put(third.endpoints[0], b"after", b"the purge", 30)
+    DocShell(third, tmp_path / "third").run_commands(["etcd-resize snapshot", "etcd-resize status"])
