@@ -62,7 +62,7 @@ class DeletionReport:
         """Return what the command says in place of the report if it is interrupted earlier."""
         stack = self._stack
         return [
-            retained_keys.describe_current_key(stack, self._options),
+            retained_keys.describe_current_resources(stack, self._options),
             saved_parameters.describe_unsaved_parameters(stack, self._global_options, self._account.region),
             saved_data.describe_how_to_restore_later(
                 stack, self._restore_options, has_survivors=self._has_survivors
@@ -96,7 +96,7 @@ class DeletionReport:
         account = self._account
         stack = self._stack
 
-        if advice := retained_keys.describe_retained_keys(account, stack, self._options):
+        if advice := retained_keys.describe_retained_resources(account, stack, self._options):
             print_text(advice)
         if stack.was_created:
             print_text(*_describe_secrets(account, stack), sep="\n")

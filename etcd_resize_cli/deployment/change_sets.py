@@ -59,7 +59,7 @@ from etcd_resize_cli.deployment.messages.failure_report import (
     explain_failures,
     explain_last_failure,
 )
-from etcd_resize_cli.deployment.retained_keys import describe_retained_keys
+from etcd_resize_cli.deployment.retained_keys import describe_retained_resources
 from etcd_resize_cli.diagnosis.actions import build_protection_action, format_actions
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
@@ -326,7 +326,7 @@ class StackChanger:
             raise CommandError(f"{explanation}\nBefore you deploy again, {FAILED_DELETION_REMEDY}")
 
         options = self.command_line.global_options.format_target() if self.command_line else ""
-        if advice := describe_retained_keys(self.account, stack, options):
+        if advice := describe_retained_resources(self.account, stack, options):
             self.echo(advice)
 
     def _merge_failed_stack_parameters(

@@ -80,7 +80,7 @@ def test_restore_command_keeps_the_key_turned_off() -> None:
     assert "SnapshotKeyArn=off" in cluster.terminal.stdout.splitlines()[-1]
 
 
-def test_each_key_that_remains_is_named_and_is_removed_only_after_its_bucket() -> None:
+def test_each_key_that_remains_is_named_and_purge_is_not_the_next_step() -> None:
     cluster = DeletableCluster(status="DELETE_FAILED", instances={})
     cluster.account.kms.keys |= {
         format_key_arn(STACK_ID, name): state
@@ -93,7 +93,9 @@ def test_each_key_that_remains_is_named_and_is_removed_only_after_its_bucket() -
 
     output = cluster.terminal.stdout
     assert re.findall(r"key/(\w+) remains, and costs \$1", output) == ["second", "first"]
-    assert output.count("  aws s3api wait bucket-not-exists --bucket bucket && aws kms put-key-policy") == 2
+    assert "The deletion keeps the bucket bucket.\n" in output
+    assert output.count("an administrator can later run etcd-resize purge\n") == 1
+    assert "Next:" not in output
 
 
 def test_manual_steps_enable_the_key_of_the_certificates_and_no_other() -> None:

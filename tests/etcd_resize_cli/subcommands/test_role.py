@@ -42,4 +42,5 @@ def test_deletion_prints_the_command_that_creates_the_same_role(account: FakeAcc
 
     assert (terminal.exit_status, terminal.stdout) == (0, "")
     assert "The service role etcd-resize-etcd is deleted.\n" in terminal.stderr
+    assert "etcd-resize purge --stack NAME\n" in terminal.stderr
     assert terminal.stderr.endswith("\n  etcd-resize role --prefix etcd Buckets=files --tag=team=orders\n")

@@ -91,7 +91,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     create_output, *_ = read_code_samples("README.md", "text")
     (resize_diff,) = read_code_samples("README.md", "diff")
     ((build_example_command, *_),) = read_command_blocks("examples/README.md")["Without TLS"]
-    ((delete_command, delete_role_command),) = read_command_blocks("README.md")["Delete the cluster"]
+    (delete_command, delete_role_command), purge_step = read_command_blocks("README.md")["Delete the cluster"]
     (preview_commands,) = read_command_blocks("docs/guides/resizing.md")["Preview a change"]
     world, origin = World(playground, STACK_NAME), OriginRepository(tmp_path / "origin")
     desk = DocShell(world, tmp_path / "clone", origin)
@@ -143,6 +143,9 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     (sam_bucket,) = {path.partition("/")[0] for path in list_uploaded_objects(playground)}
     assert list_buckets(playground) - buckets_before == {UPLOAD_BUCKET, sam_bucket, snapshots_bucket}
     assert snapshots_bucket.startswith("etcd-snapshots-")
+
+    desk.run_verbatim(["unset AWS_SESSION_TOKEN", *purge_step], answers=f"{STACK_NAME}\n")
+    assert list_buckets(playground) - buckets_before == {UPLOAD_BUCKET, sam_bucket}
 
 
 @pytest.mark.long

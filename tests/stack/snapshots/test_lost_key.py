@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
 from tests.support.stacks.kms_keys import ACCOUNT
@@ -41,21 +40,14 @@ def delete_key(world: World) -> str:
     return key
 
 
-def remove_buckets_and_keys(
-    desk: DocShell, playground: Playground, output: str, commands: Sequence[str] = ()
-) -> list[str]:
-    """Delete the buckets that the output names, run its commands or these, and return the states of its keys."""
-    s3 = playground.client("s3")
-    for bucket in set(re.findall(r"Once the bucket (\S+) is deleted", " ".join(output.split()))):
-        listing = s3.list_object_versions(Bucket=bucket)
-        for entry in (*listing.get("Versions", ()), *listing.get("DeleteMarkers", ())):
-            s3.delete_object(Bucket=bucket, Key=entry["Key"], VersionId=entry["VersionId"])
-        s3.delete_bucket(Bucket=bucket)
+def follow_purge_advice(desk: DocShell, world: World, output: str) -> list[str]:
+    """Run the ``purge`` that the output names, and return the states of the keys that it names."""
+    (command,) = re.findall(r"can later run (etcd-resize .*purge)$", output, re.MULTILINE)
+    desk.run_verbatim([command], answers=f"{world.stack}\n")
 
-    desk.run_verbatim(commands or [line for line in output.splitlines() if "aws kms put-key-policy" in line])
-
-    keys = re.findall(r"The KMS key (\S+) remains", " ".join(output.split()))
-    return [playground.client("kms").describe_key(KeyId=key)["KeyMetadata"]["KeyState"] for key in keys]
+    kms = world.playground.client("kms")
+    keys = re.findall(r"The KMS key (\S+) remains", output)
+    return [kms.describe_key(KeyId=key)["KeyMetadata"]["KeyState"] for key in keys]
 
 
 @pytest.mark.ci
@@ -97,7 +89,7 @@ def test_repair_and_delete_keep_the_data_although_the_key_is_lost(
     printed = operator.run_commands(["etcd-resize delete --yes"])
     assert f"The KMS key {outputs['SnapshotKey']} remains, and costs $1 a month" in printed
     assert lost_key not in printed
-    assert remove_buckets_and_keys(administrator, playground, printed) == ["PendingDeletion"]
+    assert follow_purge_advice(administrator, world, printed) == ["PendingDeletion"]
 
 
 @pytest.mark.long
@@ -132,16 +124,11 @@ def test_key_of_each_failed_creation_is_named_and_can_be_removed(
     desk = DocShell(world, tmp_path)
     assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
     printed = desk.run_commands(["etcd-resize delete --yes"])
-    ((key, bucket),) = re.findall(r"The KMS key (\S+) remains.* Once the bucket (\S+) is deleted", printed)
-    (block,) = read_command_blocks("docs/guides/deployment-tools.md")["Buckets that remain"]
-    script = (
-        "\n".join(block).replace("123456789012", ACCOUNT).replace("<key>", key).replace("<bucket>", bucket)
-    )
-    assert remove_buckets_and_keys(desk, playground, printed, [script]) == ["PendingDeletion"]
+    assert follow_purge_advice(desk, world, printed) == ["PendingDeletion"]
 
     assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
     printed = desk.run_commands(["etcd-resize deploy --yes RestoreFrom=off"])
-    assert remove_buckets_and_keys(desk, playground, printed) == ["PendingDeletion"]
+    assert follow_purge_advice(desk, world, printed) == ["PendingDeletion"]
 
     key = playground.get_outputs(world.stack)["SnapshotKey"]
     preview = " ".join(desk.run_commands(["etcd-resize deploy --dry-run SnapshotKeyArn=off"]).split())
