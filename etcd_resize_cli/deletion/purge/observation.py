@@ -268,14 +268,13 @@ def _read_key(account: Account, key_id: str) -> Key | None:
     try:
         if kms.describe_key(KeyId=key_id)["KeyMetadata"]["KeyState"] == "PendingDeletion":
             return None
-        aliases = tuple(
-            alias["AliasName"] for alias in paginate(kms, "list_aliases", "Aliases", KeyId=key_id)
-        )
+        # A request that names no key is independent of the key's policy, which does not allow this action.
+        aliases = list(paginate(kms, "list_aliases", "Aliases"))
     except AWS_ERRORS as error:
         if get_error_code(error) == "NotFoundException":
             return None
         return Key(key_id, error=describe_failure("read it", error))
-    return Key(key_id, aliases)
+    return Key(key_id, tuple(alias["AliasName"] for alias in aliases if alias.get("TargetKeyId") == key_id))
 
 
 def _find_member_instances(account: Account, name: str) -> dict[str, str]:

@@ -138,7 +138,10 @@ class KeyPolicyService:
         return {"KeyMetadata": {"KeyState": self._get_key(request).state}}
 
     def list_aliases(self, request: Document) -> Document:
-        return {"Aliases": [{"AliasName": alias} for alias in self._get_key(request).aliases]}
+        aliases = [{"AliasName": "alias/aws/s3"}]
+        for key_id, key in self.keys.items():
+            aliases += [{"AliasName": alias, "TargetKeyId": key_id} for alias in key.aliases]
+        return {"Aliases": aliases}
 
     def put_key_policy(self, request: Document) -> None:
         statements = json.loads(request["Policy"])["Statement"]
