@@ -64,7 +64,7 @@ UNSIMULATED_LINES = {"status --by-prefix", "history", "restore s3://bucket/a.db 
 STATUSES = ("CREATE_COMPLETE", "ROLLBACK_COMPLETE", "UPDATE_ROLLBACK_FAILED", "DELETE_FAILED")
 READ_PREFIXES = ("describe_", "filter_", "get_", "head_", "list_")
 ADVISED_SUBCOMMAND_PATTERN = re.compile(rf"etcd-resize (?:--\S+ \S+ )*({'|'.join(SUBCOMMANDS)})(?![\w-])")
-SUBCOMMANDS_FOR_ANY_STACK = {"help", "list", "role", "vpc", "why"}
+SUBCOMMANDS_FOR_ANY_STACK = {"help", "list", "purge", "role", "vpc", "why"}
 BOUNDARY = "arn:aws:iam::123456789012:policy/etcd-resize-functions"
 
 
