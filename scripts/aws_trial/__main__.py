@@ -66,7 +66,7 @@ It skips the probes that the account forbids, and lists them in the report.
 
 It takes up to {hours:.0f} hours, most of them at the end: AWS is slow to delete the network interfaces of functions.
 It costs about ${dollars:.2f}, for up to {peak_size} {instance_type}.
-At the end, and after a failure or Ctrl-C, it deletes what it created. AWS deletes the KMS keys seven days later.
+At the end, and after a failure or Ctrl-C, it deletes what it created. AWS deletes the KMS keys within 30 days.
 """
 
 

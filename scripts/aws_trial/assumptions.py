@@ -226,7 +226,7 @@ ASSUMPTIONS: Assumptions = {
         workload.check_no_write_failed_or_lost
     ),
     "A client that knows only the initial DNS names finds the cluster at the end": dns.check_dns_names_still_work,
-    "Only the KMS keys are left, which AWS deletes after seven days": lambda facts: check_list_is_empty(
+    "Only the KMS keys are left, which AWS deletes within 30 days": lambda facts: check_list_is_empty(
         facts.leftover_resources, "nothing else"
     ),
 }

@@ -16,6 +16,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code, paginate, parse_stack_parameters
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize_cli.cloud.cloudformation.stacks import iter_deleted_stacks
 from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
 from playground.client.account import PlaygroundError, delete_bucket
@@ -92,6 +93,7 @@ class TrialResources:
         )
         self._owns_upload_bucket = not self._exists(BUCKET_RESOURCE_TYPE, self._upload_bucket)
         self._initial_deployments = self._list_cluster_deployments()
+        self._has_earlier_cluster = any(iter_deleted_stacks(self._account, CLUSTER_STACK_NAME))
 
     def create_parameter(self, value: str) -> None:
         """Create the SSM parameter of the probes. Raise ClientError if it exists already."""
@@ -118,6 +120,8 @@ class TrialResources:
         for name in STACK_NAMES:
             with self._continue_after_error(f"the stack {name}"):
                 self._delete_stack(name)
+        with self._continue_after_error("what the cluster's stack retains"):
+            self._purge_cluster()
         resources = set[tuple[str, str]]()
         snapshot_keys = set[str]()
         with self._continue_after_error("the resources that the stacks retain"):
@@ -181,6 +185,14 @@ class TrialResources:
             account.delete_stack(name, "FORCE_DELETE_STACK")
         if status := account.get_stack_status(name):
             raise PlaygroundError(f"It is in {status}. {account.get_failure_reason(name)}")
+
+    def _purge_cluster(self) -> None:
+        """Run ``purge``, unless it would also remove what a stack from before the trial has left.
+
+        The later steps remove whatever it leaves, so that the cleanup does not depend on the command under trial.
+        """
+        if CLUSTER_STACK_NAME in self._stack_ids and not self._has_earlier_cluster:
+            self._account.run_command("purge", "--yes")
 
     def _delete_bucket(self, name: str) -> None:
         """Delete a bucket if it exists, unless it is shared. Raise PlaygroundError if the cluster still needs it."""

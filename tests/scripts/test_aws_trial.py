@@ -150,10 +150,11 @@ def test_trial_cleans_up_after_ctrl_c_during_a_deployment(
 @pytest.mark.long
 @pytest.mark.stack
 def test_trial_cleans_up_after_a_failed_deployment(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remaining: list[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remaining: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(PROFILES, "failing", {"launch-fails": "Member1"})
     assert run_trial(tmp_path, "--account", "failing") == 1
+    assert "Deleted the bucket trial-etcd-snapshots-" in capfd.readouterr().out
     assert "`deploy` exited with 1" in (tmp_path / "page.md").read_text(encoding="utf-8")
     assert remaining == []
 
