@@ -29,6 +29,7 @@ from tests.support.account.late_answers import confirm_late, read_late_refusal
 from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, Document, build_error
 from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.services.stacks import ResourceRecord
+from tests.support.account.stack_kinds import build_template_of_release
 from tests.support.account.terminal import Terminal
 
 PURGE = "etcd-resize purge --stack etcd --yes"
@@ -123,15 +124,37 @@ def test_empty_bucket_of_a_failed_creation_is_removed(account: PurgeableAccount,
     assert not account.buckets
 
 
+def test_key_of_a_creation_that_has_failed_before_its_bucket_is_removed(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    old.stack.events = [event for event in old.stack.events if event["LogicalResourceId"] == "SnapshotKey"]
+    account.buckets.clear()
+    assert account.run(PURGE).exit_status == 0
+    assert account.list_usable_keys() == []
+
+
+@pytest.mark.parametrize("release", ["0.2.0", "0.19.0", "0.20.0"])
+def test_bucket_of_an_older_release_without_a_key_is_removed(
+    account: PurgeableAccount, old: Leftovers, release: str
+) -> None:
+    old.stack.template = build_template_of_release(release)
+    old.stack.events = [event for event in old.stack.events if event["LogicalResourceId"] != "SnapshotKey"]
+    assert account.run(PURGE).exit_status == 0
+    assert not account.buckets
+
+
 def test_dry_run_lists_each_thing_and_each_last_snapshot(account: PurgeableAccount, old: Leftovers) -> None:
     hourly = "etcd/snapshots/20270101T130000Z-r8-etcd-1.db"
-    account.buckets[old.bucket].versions[hourly, "1"] = VersionRecord(b"x")
+    account.buckets[old.bucket].versions["etcd/snapshots/20261231T130000Z-r6-etcd-1.db", "1"] = (
+        VersionRecord()
+    )
+    account.buckets[old.bucket].versions[hourly, "1"] = NEW_VERSION
 
     terminal = run_without_change(account, f"{PURGE} --dry-run")
 
     assert terminal.exit_status == 0
     assert f"{LAST_SNAPSHOT}  2027-01-01 12:00:00 UTC  20 KiB" in terminal.stdout
-    assert all(name in terminal.stdout for name in (old.bucket, old.key, hourly, "4 versions"))
+    assert all(name in terminal.stdout for name in (old.bucket, old.key, hourly, "5 versions"))
 
 
 def test_resources_of_the_user_are_named_with_commands_unless_they_are_in_use(
@@ -436,6 +459,21 @@ def test_object_that_is_written_during_the_purge_stops_it(account: PurgeableAcco
     assert account.list_usable_keys() == [old.key]
 
 
+def test_first_object_that_is_written_to_an_empty_bucket_stays(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    versions = account.buckets[old.bucket].versions
+    versions.clear()
+
+    def write_object(operation: str, _request: Document) -> None:
+        if operation == "delete_bucket":
+            versions["saved.db", "1"] = NEW_VERSION
+
+    account.before_call = write_object
+    assert "saved.db was written" in account.run(PURGE).error
+    assert versions
+
+
 def test_deletion_without_an_effect_is_not_repeated_forever(
     account: PurgeableAccount, old: Leftovers
 ) -> None:
@@ -470,10 +508,11 @@ def test_purge_waits_for_the_new_key_policy_but_not_forever(
 
 
 def test_versions_are_deleted_in_batches(account: PurgeableAccount, old: Leftovers) -> None:
-    add_versions(account.buckets[old.bucket], 2000)
-    assert account.run(PURGE).exit_status == 0
+    account.buckets[old.bucket].versions[LAST_SNAPSHOT, "1"] = NEW_VERSION  # S3 lists it before older ones.
+    add_versions(account.buckets[old.bucket], 5000)
+    assert "Deleted 5000 of 5003 versions" in account.run(PURGE).stdout
     batches = [request["Delete"]["Objects"] for request in account.list_requests("delete_objects")]
-    assert [len(batch) for batch in batches] == [1000, 1000, 3]
+    assert [len(batch) for batch in batches] == [*[1000] * 5, 3]
 
 
 def measure_peak_memory(count: int) -> int:

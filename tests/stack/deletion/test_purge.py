@@ -37,33 +37,10 @@ def sign_in(world: World, suffix: str, *denied_actions: str) -> str:
 
 
 @pytest.mark.ci
-def test_only_an_administrator_purges_a_deleted_stack(
-    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
-) -> None:
-    (preview,), (purge,) = read_command_blocks("docs/incidents/deleted-stack.md")["Purge"][:2]
-    world = new_world(playground, "purged")
-    world.resize(1)
-    outputs = playground.get_outputs(world.stack)
-    bucket, key = outputs["SnapshotsBucket"], outputs["SnapshotKey"]
-    desk = DocShell(world, tmp_path)
-    assert "nothing to remove" in desk.run_commands([f"{purge} --yes"])
-
-    world.delete()
-    version_count = count_versions(playground, bucket)
-    assert "/snapshots/last-" in desk.run_commands([preview])
-
-    refused = desk.run_commands([sign_in(world, "operator", "s3:DeleteBucket"), f"! {purge} --yes 2>&1"])
-    assert "s3:DeleteBucket" in refused
-    assert (count_versions(playground, bucket), get_key_state(playground, key)) == (version_count, "Enabled")
-
-    desk.run_commands([sign_in(world, "administrator"), purge], answers=f"{world.stack}\n")
-    assert (world.list_buckets(), get_key_state(playground, key)) == ([], "PendingDeletion")
-
-
-@pytest.mark.long
 def test_only_the_buckets_and_keys_of_a_running_stack_remain(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
+    (preview,), (purge,) = read_command_blocks("docs/incidents/deleted-stack.md")["Purge"]
     third = new_world(playground, "parked-beside")
     third.resize(1)
     world = new_world(playground, "parked")
@@ -78,11 +55,20 @@ def test_only_the_buckets_and_keys_of_a_running_stack_remain(
     world.resize(1, RestoreFrom=f"s3://{first['SnapshotsBucket']}/{listing['Contents'][-1]['Key']}")
     second = playground.get_outputs(world.stack)
 
-    assert "its parameter RestoreFrom" in desk.run_commands(["etcd-resize purge --yes"])
+    assert "its parameter RestoreFrom" in desk.run_commands([f"{purge} --yes"])
     assert len(world.list_buckets()) == 2
 
     world.delete()
-    desk.run_commands([sign_in(world, "administrator"), "etcd-resize purge --yes"])
+    version_counts = [count_versions(playground, bucket) for bucket in world.list_buckets()]
+    assert "/snapshots/last-" in desk.run_commands([preview])
+
+    # Like the on-call policy, this role may delete versions, but no bucket.
+    refused = desk.run_commands([sign_in(world, "operator", "s3:DeleteBucket"), f"! {purge} --yes 2>&1"])
+    assert "s3:DeleteBucket" in refused
+    assert [count_versions(playground, bucket) for bucket in world.list_buckets()] == version_counts
+    assert get_key_state(playground, first["SnapshotKey"]) == "Enabled"
+
+    desk.run_commands([sign_in(world, "administrator"), purge], answers=f"{world.stack}\n")
 
     running = playground.get_outputs(third.stack)
     assert (world.list_buckets(), third.list_buckets()) == ([], [running["SnapshotsBucket"]])
