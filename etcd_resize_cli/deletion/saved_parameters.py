@@ -42,9 +42,10 @@ def save_parameters(account: Account, recreation: Recreation, options: GlobalOpt
         is_outdated = recreation.snapshot and is_snapshot_of_same_name(account, stack.name, listed_snapshot)
         asked = {RESTORE_PARAMETER: recreation.snapshot} if is_outdated else {}
 
-        # A quota that is too small for the snapshot would make the next deployment fail.
-        if recreation.snapshot_bytes:
-            asked |= sizing.suggest_room_for_snapshot(stack.parameters | listed, recreation.snapshot_bytes)
+        # The stack's quota can be too small for the snapshot. A listed value is the user's, so it stays.
+        if recreation.snapshot_bytes and "QuotaBackendBytes" not in listed:
+            raised = sizing.suggest_room_for_snapshot(stack.parameters | listed, recreation.snapshot_bytes)
+            asked |= {name: value for name, value in raised.items() if name not in listed}
 
         saved_changes.save_in_environment(environment, asked, others=others, options=options).show(print_text)
 

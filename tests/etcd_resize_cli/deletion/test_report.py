@@ -170,10 +170,10 @@ def test_unreadable_registry_does_not_count_as_no_secrets(account: FakeAccount) 
 @pytest.mark.parametrize(
     ("quota", "listed", "printed", "saved"),
     [
-        ("900", "900", "1250", "1250"),
+        ("900", "900", "1250", "900"),
         ("900", "", "1250", "1250"),
         ("900", "5000", "1250", "5000"),
-        ("2000", "900", "2000", "1250"),
+        ("2000", "900", "2000", "900"),
         ("2000", "", "2000", "2000"),
     ],
 )
