@@ -320,7 +320,8 @@ class ClusterSession:
     def probe_anonymous_access(self) -> bool | None:
         """Return whether etcd serves a client without a certificate or a password, or None if that is unknown.
 
-        The probe is a read, so it adds no Raft entry. It has its own connection, because the others may have a token.
+        The probe is a login that fails. Unlike a read, it does not count as the traffic of a client, which would hold
+        up an adoption. It has its own connection, because the others may have a token.
         """
         if self._credentials:
             return False
@@ -328,12 +329,9 @@ class ClusterSession:
             return None
 
         url = self._get_member_url(self._healthy_voters[0])
-        with closing(Connection(url, None, TokenInterceptor())) as connection:
-            problem = connection.try_linearizable_read()
-
-        if needs_login(problem, logged_in=False):
-            return False
-        return None if problem else True
+        with closing(Connection(url, None, TokenInterceptor())) as connection, suppress(grpc.RpcError):
+            return not connection.detect_authentication()
+        return None
 
     def is_responding(self, member: Member) -> bool:
         """Return whether ``member`` accepts new requests."""
