@@ -277,7 +277,7 @@ class StackChanger:
             self.echo(line)
 
     def _run_preflight(self, requested: Mapping[str, str], before: StackParameters) -> None:
-        check_tags(self.tags)
+        check_tags({**self.configured_tags, **self.tags})
         networks.refuse_vpc_change(before, requested)
         existing_cluster.parse_options_parameter(StackParameters(requested))
         preflight.run_preflight_checks(

@@ -143,11 +143,9 @@ def test_command_from_a_function_keeps_its_words(name: str) -> None:
 
 
 @MANY_EXAMPLES
-@given(value=TEXTS, tag=TEXTS.filter(lambda text: "=" not in text))
+@given(value=TEXTS, tag=st.text("aé日1 _.:/+@-", min_size=1))
 def test_corrected_command_has_the_arguments_of_the_original(value: str, tag: str) -> None:
-    arguments = build_parser().parse_args(
-        [*OPTIONS, "deploy", f"EtcdOptions={value}", f"--tag={tag}={value}"]
-    )
+    arguments = build_parser().parse_args([*OPTIONS, "deploy", f"EtcdOptions={value}", f"--tag={tag}={tag}"])
     line = show_message(read_command_line(arguments).format_with_parameters({"ClusterSize": "1"}))
     expected = Namespace(**{**vars(arguments), "words": [*arguments.words, "ClusterSize=1"]})
     assert build_parser().parse_args(read_with_shell(line)) == expected

@@ -28,7 +28,8 @@ def test_option_accepts_what_iam_accepts(value: str) -> None:
 
 
 def test_tag_of_an_environment_is_refused_before_the_upload() -> None:
-    changer = StackChanger(FakeAccount().connect(), "etcd", Console(quiet=True), tags={"a": "1,b=2"})
+    account = FakeAccount().connect()
+    changer = StackChanger(account, "etcd", Console(quiet=True), configured_tags={"a": "1,b=2"})
 
     with pytest.raises(CommandError, match="has the character ','"):
         changer.deploy(lambda: pytest.fail("it uploads the release"), {"VpcId": "vpc-1"}, ["VpcId"])

@@ -145,7 +145,8 @@ def test_deploy_merges_the_command_line_into_the_settings_of_the_file(
     deployments: list[tuple[Any, ...]] = []
 
     def refuse(changer: StackChanger, requested: dict[str, str]) -> None:
-        deployments.append((changer.name, changer.role, changer.tags, changer.topics, requested))
+        tags = {**changer.configured_tags, **changer.tags}
+        deployments.append((changer.name, changer.role, tags, changer.topics, requested))
         assert changer.command_line
         raise CommandError(changer.command_line.format_with_parameters({"ClusterSize": "3"}))
 
