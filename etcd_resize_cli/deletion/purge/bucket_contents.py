@@ -14,7 +14,7 @@ from etcd_resize.aws import get_error_code
 from etcd_resize.model.recovery import snapshot_names
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.background import ReadPool
-from etcd_resize_cli.deletion.purge.facts import BucketContents, StoredSnapshot
+from etcd_resize_cli.deletion.purge.facts import BucketContents, SnapshotVersion
 
 CONCURRENT_READS = 10
 """The size of botocore's connection pool."""
@@ -33,8 +33,8 @@ def summarize_contents(account: Account, bucket: str) -> BucketContents:
     """List all versions of a bucket, and return their summary."""
     count = size = 0
     last_write: datetime | None = None
-    snapshots: list[StoredSnapshot] = []
-    newest: StoredSnapshot | None = None
+    snapshots: list[SnapshotVersion] = []
+    newest: SnapshotVersion | None = None
     state_prefixes = set()
     has_copies = False
 
@@ -53,7 +53,7 @@ def summarize_contents(account: Account, bucket: str) -> BucketContents:
             if not _SNAPSHOT_PATTERN.fullmatch(key):
                 continue
 
-            snapshot = StoredSnapshot(key, snapshot_names.get_time_taken(key, written_at), version["Size"])
+            snapshot = SnapshotVersion(key, snapshot_names.get_time_taken(key, written_at), version["Size"])
             if snapshot_names.is_permanent(key):
                 snapshots.append(snapshot)
             elif newest is None or snapshot.taken_at > newest.taken_at:

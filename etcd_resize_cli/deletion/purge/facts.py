@@ -11,7 +11,7 @@ from datetime import datetime
 
 
 @dataclass(frozen=True)
-class DeletedStack:
+class PurgedStack:
     """A deleted stack that CloudFormation still has on record."""
 
     id: str
@@ -40,7 +40,7 @@ class ExistingStack:
 
 
 @dataclass(frozen=True)
-class StoredSnapshot:
+class SnapshotVersion:
     """One version of a snapshot in a bucket."""
 
     key: str
@@ -55,7 +55,7 @@ class BucketContents:
     version_count: int = 0
     size: int = 0
     last_write: datetime | None = None
-    snapshots: tuple[StoredSnapshot, ...] = ()
+    snapshots: tuple[SnapshotVersion, ...] = ()
     """The last snapshots, and the newest other one if it is newer than these."""
     state_prefixes: frozenset[str] = frozenset()
     """The folders ``<cluster>/stacks/<stack>`` that have any version."""
@@ -64,7 +64,7 @@ class BucketContents:
 
 
 @dataclass(frozen=True)
-class Bucket:
+class LeftoverBucket:
     """An existing bucket that a deleted stack of the name may have left."""
 
     name: str
@@ -97,13 +97,13 @@ class KeyUsage:
 
 
 @dataclass(frozen=True)
-class Observation:
+class PurgeObservation:
     """One observation of what the deleted stacks of a name have left, and of everything that may still need it."""
 
     name: str
-    deleted_stacks: tuple[DeletedStack, ...] = ()
+    deleted_stacks: tuple[PurgedStack, ...] = ()
     existing_stacks: tuple[ExistingStack, ...] = ()
-    buckets: tuple[Bucket, ...] = ()
+    buckets: tuple[LeftoverBucket, ...] = ()
     keys: tuple[Key, ...] = ()
     key_usages: tuple[KeyUsage, ...] = ()
     instances: Mapping[str, str] = field(default_factory=dict)
@@ -115,7 +115,7 @@ class Observation:
     @property
     def is_complete(self) -> bool:
         """Return whether every lookup has succeeded on which a decision depends."""
-        records: tuple[DeletedStack | ExistingStack | Bucket | Key | KeyUsage, ...] = (
+        records: tuple[PurgedStack | ExistingStack | LeftoverBucket | Key | KeyUsage, ...] = (
             *self.deleted_stacks,
             *(self.existing_stacks if self.buckets or self.keys else ()),
             *self.buckets,

@@ -11,7 +11,7 @@ from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR
 from etcd_resize.model.aws.copy_keys import COPY_BUCKET_PARAMETER
 from etcd_resize.model.aws.kms_keys import KEY_PARAMETERS
 from etcd_resize.model.formats.text import format_command
-from etcd_resize_cli.deletion.purge.facts import Bucket, Observation
+from etcd_resize_cli.deletion.purge.facts import LeftoverBucket, PurgeObservation
 from etcd_resize_cli.deletion.purge.plan import PurgePlan, list_references
 from etcd_resize_cli.deletion.purge.removal import KEY_DELETION_DAYS
 from etcd_resize_cli.terminal.formatting import format_count, format_size
@@ -28,7 +28,7 @@ class _UserResource(NamedTuple):
     """Whether an existing cluster may use it without naming it."""
 
 
-def describe_plan(plan: PurgePlan, observation: Observation) -> Iterator[str]:
+def describe_plan(plan: PurgePlan, observation: PurgeObservation) -> Iterator[str]:
     """Yield the lines that say what a purge removes, what it leaves, and why."""
     yield from _describe_stacks(observation)
 
@@ -45,7 +45,7 @@ def describe_plan(plan: PurgePlan, observation: Observation) -> Iterator[str]:
         yield f"- {resource.label}, because {'; '.join(resource.reasons)}"
 
 
-def _describe_stacks(observation: Observation) -> Iterator[str]:
+def _describe_stacks(observation: PurgeObservation) -> Iterator[str]:
     for existing in observation.existing_stacks:
         if existing.name == observation.name:
             yield f"The stack {existing.name} exists, in {existing.status}. It stays, with everything that it has."
@@ -56,7 +56,7 @@ def _describe_stacks(observation: Observation) -> Iterator[str]:
         yield f"To purge a cluster that was nested, set --stack to its name: {', '.join(observation.nested_names)}"
 
 
-def _describe_bucket(bucket: Bucket) -> Iterator[str]:
+def _describe_bucket(bucket: LeftoverBucket) -> Iterator[str]:
     contents = bucket.contents
     versions = format_count(contents.version_count, "version")
     ending = "and these snapshots:" if contents.snapshots else "and no snapshot"
@@ -67,7 +67,7 @@ def _describe_bucket(bucket: Bucket) -> Iterator[str]:
         yield f"    {snapshot.key}  {taken_at:%Y-%m-%d %H:%M:%S} UTC  {format_size(snapshot.size)}"
 
 
-def describe_user_resources(observation: Observation, region: str, profile: str) -> Iterator[str]:
+def describe_user_resources(observation: PurgeObservation, region: str, profile: str) -> Iterator[str]:
     """Yield the lines that name the user's secrets, keys and buckets, and say how to remove the unused ones."""
     resources = sorted(set(_list_user_resources(observation)))
     if resources:
@@ -89,7 +89,7 @@ def describe_user_resources(observation: Observation, region: str, profile: str)
         yield "No stack records the secrets in which you have stored the passwords of etcd's users. They stay, too."
 
 
-def _list_user_resources(observation: Observation) -> Iterator[_UserResource]:
+def _list_user_resources(observation: PurgeObservation) -> Iterator[_UserResource]:
     own_keys = {key for stack in observation.deleted_stacks for key in stack.keys}
     own_buckets = {bucket.name for bucket in observation.buckets}
 

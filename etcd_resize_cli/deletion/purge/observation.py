@@ -45,12 +45,12 @@ from etcd_resize_cli.cloud.session.background import ReadPool
 from etcd_resize_cli.deletion.purge import bucket_contents
 from etcd_resize_cli.deletion.purge.bucket_contents import build_bucket_request
 from etcd_resize_cli.deletion.purge.facts import (
-    Bucket,
-    DeletedStack,
     ExistingStack,
     Key,
     KeyUsage,
-    Observation,
+    LeftoverBucket,
+    PurgedStack,
+    PurgeObservation,
 )
 from etcd_resize_cli.deletion.purge.plan import plan_purge
 from etcd_resize_cli.terminal.activity import report_activity
@@ -65,7 +65,7 @@ _BUCKET_NAME_PART = "-snapshot"
 _SAM_BUCKET_PREFIX = "aws-sam-cli-managed-default-"
 
 
-def observe_leftovers(account: Account, name: str, failed_buckets: Collection[str] = ()) -> Observation:
+def observe_leftovers(account: Account, name: str, failed_buckets: Collection[str] = ()) -> PurgeObservation:
     """Return what the deleted stacks of a name have left. This run could not delete ``failed_buckets``."""
     account.load_credentials()
     cloudformation = account.client("cloudformation")
@@ -89,7 +89,7 @@ def observe_leftovers(account: Account, name: str, failed_buckets: Collection[st
 
     foreign_ids = {stack.id for stack in deleted_stacks if not (stack.is_ours or stack.error)}
     nested_names = {summary["StackName"] for summary in summaries if summary.get("ParentId") in foreign_ids}
-    observation = Observation(
+    observation = PurgeObservation(
         name,
         deleted_stacks,
         existing_stacks,
@@ -108,7 +108,7 @@ def describe_failure(purpose: str, error: Exception) -> str:
     return f"the command cannot {purpose} ({format_aws_error(error)})"
 
 
-def _read_deleted_stack(account: Account, stack_id: str) -> DeletedStack:
+def _read_deleted_stack(account: Account, stack_id: str) -> PurgedStack:
     """Read a deleted stack. Only its events name the resources that it has replaced or rolled back."""
     cloudformation = account.client("cloudformation")
     buckets, keys, nested_ids = set(), set(), set()
@@ -128,15 +128,15 @@ def _read_deleted_stack(account: Account, stack_id: str) -> DeletedStack:
 
         # A stack that only had a change set has no template.
         if not (buckets or keys):
-            return DeletedStack(stack_id)
+            return PurgedStack(stack_id)
 
         is_ours = classify_template(fetch_processed_template(account, stack_id)) == StackKind.PROJECT
         (description,) = cloudformation.describe_stacks(StackName=stack_id)["Stacks"]
     except (*AWS_ERRORS, yaml.YAMLError) as error:
-        return DeletedStack(stack_id, error=describe_failure("read it", error))
+        return PurgedStack(stack_id, error=describe_failure("read it", error))
 
     parameters = parse_stack_parameters(description)
-    return DeletedStack(
+    return PurgedStack(
         stack_id, is_ours, parameters, tuple(sorted(buckets)), tuple(sorted(keys)), frozenset(nested_ids)
     )
 
@@ -191,10 +191,10 @@ def _decode_document(value: str) -> str:
 def _iter_buckets(
     account: Account,
     name: str,
-    deleted_stacks: Sequence[DeletedStack],
+    deleted_stacks: Sequence[PurgedStack],
     existing_stacks: Sequence[ExistingStack],
     bucket_names: Collection[str],
-) -> Iterator[Bucket]:
+) -> Iterator[LeftoverBucket]:
     """Yield the buckets that the deleted stacks have on record, and those that a forgotten stack may have left."""
     recorded = {bucket for stack in deleted_stacks for bucket in stack.buckets}
     existing_ids = {stack.id for stack in existing_stacks}
@@ -213,13 +213,13 @@ def _iter_buckets(
                 yield bucket
 
 
-def _read_bucket(account: Account, name: str, *, with_contents: bool) -> Bucket | None:
+def _read_bucket(account: Account, name: str, *, with_contents: bool) -> LeftoverBucket | None:
     """Return a bucket, or None if it is gone. S3 still lists a bucket for a while after its deletion."""
     s3, request = account.client("s3"), build_bucket_request(account, name)
     try:
         creator_id = _read_tags(account, name).get(STACK_ID_TAG, "")
         if not with_contents:
-            return Bucket(name, creator_id)
+            return LeftoverBucket(name, creator_id)
 
         lock = _read_configuration(
             s3.get_object_lock_configuration, request, "ObjectLockConfigurationNotFoundError"
@@ -229,10 +229,10 @@ def _read_bucket(account: Account, name: str, *, with_contents: bool) -> Bucket 
     except AWS_ERRORS as error:
         if get_error_code(error) == "NoSuchBucket":
             return None
-        return Bucket(name, error=describe_failure("read it", error))
+        return LeftoverBucket(name, error=describe_failure("read it", error))
 
     secrets = _list_client_secrets(account, name, contents.state_prefixes)
-    return Bucket(name, creator_id, bool(lock.get("ObjectLockConfiguration")), contents, secrets)
+    return LeftoverBucket(name, creator_id, bool(lock.get("ObjectLockConfiguration")), contents, secrets)
 
 
 def _read_tags(account: Account, bucket: str) -> dict[str, str]:
@@ -284,7 +284,7 @@ def _find_member_instances(account: Account, name: str) -> dict[str, str]:
 
 
 def _select_upload_buckets(
-    account: Account, stacks: Sequence[DeletedStack], bucket_names: Collection[str]
+    account: Account, stacks: Sequence[PurgedStack], bucket_names: Collection[str]
 ) -> tuple[str, ...]:
     prefixes = {stack.parameters.get("RolePrefix", "") for stack in stacks if stack.is_ours}
     if not prefixes:
@@ -295,7 +295,7 @@ def _select_upload_buckets(
 
 
 def _read_key_usages(
-    account: Account, observation: Observation, bucket_names: Collection[str]
+    account: Account, observation: PurgeObservation, bucket_names: Collection[str]
 ) -> tuple[KeyUsage, ...]:
     """Return the keys that the region's remaining buckets use, unless no key would be deleted anyway."""
     plan = plan_purge(observation)

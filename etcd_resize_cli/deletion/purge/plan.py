@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from etcd_resize_cli.confirmation.terms import Consequence, Terms
-from etcd_resize_cli.deletion.purge.facts import Bucket, DeletedStack, Key, Observation
+from etcd_resize_cli.deletion.purge.facts import Key, LeftoverBucket, PurgedStack, PurgeObservation
 
 
 @dataclass(frozen=True)
@@ -25,13 +25,13 @@ class KeptResource:
 class PurgePlan:
     """What a purge removes, and what it leaves."""
 
-    buckets: tuple[Bucket, ...] = ()
+    buckets: tuple[LeftoverBucket, ...] = ()
     keys: tuple[str, ...] = ()
     """The IDs of the keys whose deletion is scheduled once all of these buckets are gone."""
     kept: tuple[KeptResource, ...] = ()
 
 
-def plan_purge(observation: Observation) -> PurgePlan:
+def plan_purge(observation: PurgeObservation) -> PurgePlan:
     """Return the plan that removes each bucket and each key for which there is no reason to stay."""
     buckets, keys, kept = [], [], []
 
@@ -52,7 +52,7 @@ def plan_purge(observation: Observation) -> PurgePlan:
     return PurgePlan(tuple(buckets), tuple(keys), tuple(kept))
 
 
-def get_terms(observation: Observation) -> Terms:
+def get_terms(observation: PurgeObservation) -> Terms:
     """Return what the user confirms. Nothing should write to these buckets, so a new object ends the confirmation."""
     plan = plan_purge(observation)
     consequences = [Consequence("schedule the deletion of the KMS key", key) for key in plan.keys]
@@ -64,7 +64,7 @@ def get_terms(observation: Observation) -> Terms:
     return Terms(consequences)
 
 
-def list_references(name: str, observation: Observation) -> Iterator[str]:
+def list_references(name: str, observation: PurgeObservation) -> Iterator[str]:
     """Yield a clause for each place in which an existing stack names a resource, even within a longer text."""
     for stack in observation.existing_stacks:
         for label, text in stack.texts.items():
@@ -72,7 +72,7 @@ def list_references(name: str, observation: Observation) -> Iterator[str]:
                 yield f"the stack {stack.name} names it in its {label}"
 
 
-def _list_reasons_to_keep_bucket(bucket: Bucket, observation: Observation) -> Iterator[str]:
+def _list_reasons_to_keep_bucket(bucket: LeftoverBucket, observation: PurgeObservation) -> Iterator[str]:
     if bucket.error:
         yield bucket.error
         return
@@ -99,7 +99,7 @@ def _list_reasons_to_keep_bucket(bucket: Bucket, observation: Observation) -> It
 
 
 def _list_reasons_to_keep_key(
-    key: Key, observation: Observation, remaining_buckets: set[str]
+    key: Key, observation: PurgeObservation, remaining_buckets: set[str]
 ) -> Iterator[str]:
     if key.error:
         yield key.error
@@ -127,7 +127,7 @@ def _list_reasons_to_keep_key(
 
 
 def _list_reasons_to_keep_resource(
-    name: str, creator: DeletedStack, observation: Observation
+    name: str, creator: PurgedStack, observation: PurgeObservation
 ) -> Iterator[str]:
     """Yield the reasons that apply to buckets and keys alike."""
     if not creator.is_ours:
@@ -145,7 +145,7 @@ def _list_reasons_to_keep_resource(
         yield f"its stack may have left the instance {instance}"
 
 
-def _list_remaining_instances(stack: DeletedStack, observation: Observation) -> list[str]:
+def _list_remaining_instances(stack: PurgedStack, observation: PurgeObservation) -> list[str]:
     """Return the instances of a deleted stack, and those of its name that no other stack is known to have created."""
     known_ids = {existing.id for existing in observation.existing_stacks}
     for deleted in observation.deleted_stacks:

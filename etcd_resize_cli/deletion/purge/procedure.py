@@ -8,7 +8,7 @@ from functools import partial
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.confirmation.prompt import confirm_without_stack
 from etcd_resize_cli.deletion.purge import listing, removal
-from etcd_resize_cli.deletion.purge.facts import Bucket, Observation
+from etcd_resize_cli.deletion.purge.facts import LeftoverBucket, PurgeObservation
 from etcd_resize_cli.deletion.purge.observation import AWS_ERRORS, describe_failure, observe_leftovers
 from etcd_resize_cli.deletion.purge.plan import KeptResource, get_terms, plan_purge
 from etcd_resize_cli.errors import CommandError
@@ -59,7 +59,7 @@ def purge_deleted_stacks(
         )
 
 
-def _report_spared_resources(shown: Collection[KeptResource], observation: Observation) -> None:
+def _report_spared_resources(shown: Collection[KeptResource], observation: PurgeObservation) -> None:
     """Print the resources that stay, unless the user has seen that already."""
     labels = {resource.label for resource in shown}
     for resource in plan_purge(observation).kept:
@@ -67,7 +67,7 @@ def _report_spared_resources(shown: Collection[KeptResource], observation: Obser
             print_text(f"Left {resource.label}, because {'; '.join(resource.reasons)}.")
 
 
-def _remove_leftovers(account: Account, observation: Observation) -> bool:
+def _remove_leftovers(account: Account, observation: PurgeObservation) -> bool:
     """Delete the buckets, and only then schedule the deletion of the keys. Return whether every step has succeeded."""
     plan = plan_purge(observation)
     failed_buckets = [bucket.name for bucket in plan.buckets if not _delete_bucket(account, bucket)]
@@ -84,7 +84,7 @@ def _remove_leftovers(account: Account, observation: Observation) -> bool:
     return not (failed_buckets or failed_keys)
 
 
-def _delete_bucket(account: Account, bucket: Bucket) -> bool:
+def _delete_bucket(account: Account, bucket: LeftoverBucket) -> bool:
     """Delete a bucket, print the progress and the outcome, and return whether the bucket is gone."""
     total = format_count(bucket.contents.version_count, "version")
 

@@ -12,7 +12,7 @@ from etcd_resize.aws import ACCESS_DENIED_CODES, get_error_code
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deletion.purge.bucket_contents import build_bucket_request
-from etcd_resize_cli.deletion.purge.facts import Bucket
+from etcd_resize_cli.deletion.purge.facts import LeftoverBucket
 from etcd_resize_cli.errors import CommandError
 
 BATCH_SIZE = 1000
@@ -23,7 +23,7 @@ POLICY_TIMEOUT_SECONDS = 60.0
 POLICY_RETRY_SECONDS = 2.0
 
 
-def delete_bucket(account: Account, bucket: Bucket, report_progress: Callable[[int], None]) -> None:
+def delete_bucket(account: Account, bucket: LeftoverBucket, report_progress: Callable[[int], None]) -> None:
     """Delete all versions in a bucket, and then the bucket. ``report_progress`` gets the number of deleted versions.
 
     Raise CommandError if S3 keeps a version, or if the bucket has one that is newer than its observation.
@@ -64,7 +64,7 @@ def _try_to_delete_bucket(account: Account, name: str) -> bool:
     return True
 
 
-def _list_next_batch(account: Account, bucket: Bucket) -> list[dict[str, str]]:
+def _list_next_batch(account: Account, bucket: LeftoverBucket) -> list[dict[str, str]]:
     """Return the first versions and delete markers that remain. A marker for the next page could name a deleted one."""
     request = build_bucket_request(account, bucket.name)
     page = account.client("s3").list_object_versions(**request, MaxKeys=BATCH_SIZE)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.deletion.purge.facts import Key, Observation
+from etcd_resize_cli.deletion.purge.facts import Key, PurgeObservation
 from etcd_resize_cli.deletion.purge.plan import plan_purge
 from tests.support.account.deleted_stacks import (
     LAST_SNAPSHOT,
@@ -264,7 +264,7 @@ def test_bucket_of_a_forgotten_stack_is_named_and_stays(account: PurgeableAccoun
 
 
 def test_key_without_a_record_stays() -> None:
-    plan = plan_purge(Observation("etcd", keys=(Key("unknown"),)))
+    plan = plan_purge(PurgeObservation("etcd", keys=(Key("unknown"),)))
     assert (plan.keys, len(plan.kept)) == ((), 1)
 
 
