@@ -19,6 +19,7 @@ READERS = {"stdin", "__stdin__", "getpass", "fileinput", "_ask_for_stack_name", 
 READING_MODULES = {"rich.prompt", "getpass", "fileinput"}
 MECHANISM = {
     "prompt.py:confirm",
+    "prompt.py:confirm_without_stack",
     "prompt.py:_ask_for_stack_name",
     "countdown.py:announce_risks",
     "countdown.py:_wait_for_cancellation",

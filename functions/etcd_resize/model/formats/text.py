@@ -14,8 +14,8 @@ QUOTED_TEXT_PATTERN = r""""(?:\\.|[^"\\\n])*"|(?<!\w)'[^']*'(?!\w)"""
 """Text in double quotes, as in JSON, or in the single quotes of a shell. An apostrophe in a word is no quote."""
 _STACK_COMMAND_PATTERN = (
     r"(?<![\w/.-])etcd-resize (?:(?:client|user)(?: (?:add|list|remove|renew|revoke))?|adopt|connect|defragment|delete"
-    r"|deploy|etcdctl|history|logs|repair|replace|resize|restart|restore|role|samconfig|snapshot|status|terraform"
-    r"|upgrade|vpc|why)(?![\w-])"
+    r"|deploy|etcdctl|history|logs|purge|repair|replace|resize|restart|restore|role|samconfig|snapshot|status"
+    r"|terraform|upgrade|vpc|why)(?![\w-])"
 )
 """Matches the beginning of each command that acts on one stack, up to the end of its subcommand."""
 _REGEX_TOKEN_PATTERN = re.compile(r"\{[0-9,]+\}|\(\?:|[()|*+?]|(\[(?:\\.|[^]\\])+]|\\.|.)")

@@ -29,6 +29,7 @@ FUNCTIONS_THAT_ADVISE_DELETION = {
     "errors.py": "It defines the remedy for a failed deletion.",
     "planning/deletion/deletion_plan.py": "It finishes a deletion.",
     "planning/network/vpc.py": "It refuses the creation of a top-level stack.",
+    "planning/recovery/recreation.py": "It refuses only the creation of a stack.",
 }
 ALL_MESSAGES = [pattern for advice in AWS_ERROR_ADVICE for pattern in advice.patterns]
 NAME_TOO_LONG = (
