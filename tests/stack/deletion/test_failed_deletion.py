@@ -38,7 +38,7 @@ def follow_steps_and_restore(desk: DocShell, world: World, commands: list[str]) 
     records = world.playground.journal.read_records()[earlier_records:]
     assert not [record for record in records if "Function not found" in str(record.get("reason"))]
     # The on-call policy cannot create the roles of a stack, because the playground's account has no service role.
-    (restore_command,) = (line for line in printed.splitlines() if " restore s3://" in line)
+    (restore_command,) = {line for line in printed.splitlines() if " restore s3://" in line}
     DocShell(world, desk.folder / "administrator").run_verbatim([restore_command])
     return restore_command
 

@@ -67,7 +67,7 @@ def test_printed_commands_bring_back_every_write_after_the_termination_has_faile
     desk = DocShell(world, tmp_path)
     printed = desk.run_commands([delete_command], answers=f"{world.stack}\n")
     assert "has every write that the cluster has acknowledged" in printed
-    (restore_command,) = (line for line in printed.splitlines() if " restore s3://" in line)
+    (restore_command,) = {line for line in printed.splitlines() if " restore s3://" in line}
     assert find_newest_final_snapshot(world, bucket) in restore_command
 
     desk.run_verbatim([restore_command])

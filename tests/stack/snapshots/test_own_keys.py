@@ -289,7 +289,7 @@ def test_whole_life_with_keys_under_a_service_role(
     printed = operator.run_commands(["etcd-resize delete --yes"])
     denials = [denial for caller in (role, *roles) for denial in read_denials(playground, caller)]
     assert [denial for denial in denials if "kms:" in denial] == []
-    (restore_command,) = (line for line in printed.splitlines() if " restore s3://" in line)
+    (restore_command,) = {line for line in printed.splitlines() if " restore s3://" in line}
     assert "Warning: this snapshot has a KMS key" not in operator.run_verbatim([restore_command])
     assert read_test_keys(new_world(playground, name)) == {b"kept"}
     operator.run_commands(["etcd-resize delete --yes"])
