@@ -24,7 +24,8 @@ from etcd_resize_cli.terminal.output import print_text
 
 WAIT_NOTICE = (
     "AWS is still deleting the rest of the stack, and can need 30 minutes to free the functions' network interfaces."
-    " Ctrl-C now loses nothing. Wait only to create the stack again, or to delete its service role or its VPC."
+    " Ctrl-C now loses nothing. Wait only to create the stack again, to purge it, or to delete its service role or"
+    " its VPC."
 )
 
 

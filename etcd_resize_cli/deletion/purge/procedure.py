@@ -37,7 +37,7 @@ def purge_deleted_stacks(
     plan = plan_purge(observation)
     for line in listing.describe_plan(plan, observation):
         print_text(line)
-    for line in listing.describe_user_resources(observation, account.region, profile):
+    for line in listing.describe_user_resources(plan, observation, account.region, profile):
         print_text(line)
 
     has_succeeded = True

@@ -182,9 +182,21 @@ def test_resources_of_the_user_are_named_with_commands_unless_they_are_in_use(
         "aws secretsmanager delete-secret --secret-id etcd/root --region eu-west-1",
     ]
 
+    assert f"in its folder {ACCOUNT_ID}/eu-west-1/etcd/ " in listing
+
     account.add_cluster("other", "CREATE_COMPLETE", SnapshotCopyKeyArn=key, SnapshotCopyBucket="copies")
     assert "    aws " not in account.run(PURGE).stdout
     assert {"copies", uploads} <= account.buckets.keys()
+
+
+def test_key_of_the_user_gets_no_command_while_a_bucket_stays(account: PurgeableAccount) -> None:
+    old = account.add_cluster(SnapshotKeyArn=f"arn:aws:kms:eu-west-1:{ACCOUNT_ID}:key/users-key")
+    account.add_cluster("other", "CREATE_COMPLETE", RestoreFrom=f"s3://{old.bucket}/etcd/snapshots/a.db")
+
+    listing = account.run(f"{PURGE} --dry-run").stdout
+
+    assert f"key/users-key, which the bucket {old.bucket} may need" in listing
+    assert "schedule-key-deletion" not in listing
 
 
 # --- What stays ---
