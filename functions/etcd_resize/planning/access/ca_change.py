@@ -20,7 +20,8 @@ class CaHistory:
     trusted: Sequence[int]
     """The CAs that the stack trusts. The first one signs."""
     used: Collection[int]
-    """All CAs that the stack has created or inherited, including those that it no longer trusts."""
+    """All CAs that the stack has created or inherited, including those that it no longer trusts. It is empty if they
+    are unknown."""
     trusted_by_members: Sequence[int] = ()
     """The CAs of the last step that all members have finished, if they are known."""
 
@@ -68,10 +69,14 @@ def _check_no_ca_is_retired(history: CaHistory, requested: Sequence[int]) -> Non
     """Raise Refused if the members would trust a CA that a newer one has replaced, maybe because of a leak."""
     oldest_requested = min(requested)
     if oldest_requested < history.oldest_trusted:
+        new_number = (
+            f"the next unused number, {history.next_unused}"
+            if history.used
+            else "a number that was never used"
+        )
         raise Refused(
             f"the certificate authority {oldest_requested} is retired, and is never trusted again",
-            f"set TlsAuthorities={_format_numbers(history.trusted)}. For a new authority, use the next unused"
-            f" number, {history.next_unused}",
+            f"set TlsAuthorities={_format_numbers(history.trusted)}. For a new authority, use {new_number}",
         )
 
 
