@@ -85,6 +85,7 @@ Resources:
         ClientCidr: !Ref ClientCidr
         PermissionsBoundary: !Ref PermissionsBoundary
         Domain: !Sub '${AWS::StackName}.internal' # The default would contain the nested stack's name.
+        AutoCompactionRetention: 1h # Put the existing members' value here, or 0 if they keep the whole history.
         RestartMembers: 'on'
         AlarmEmail: '' # Put the address for the alarms here, like on-call@example.com.
 

@@ -91,7 +91,7 @@ Resources:
       EtcdRelease: ''
       EtcdImage: ''
       AutoCompactionMode: periodic
-      AutoCompactionRetention: 1h
+      AutoCompactionRetention: 1h # Put the other stack's value here.
       QuotaBackendBytes: 2147483648
       HeartbeatMilliseconds: 100
       ElectionMilliseconds: 1000
