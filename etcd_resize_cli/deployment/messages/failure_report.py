@@ -100,7 +100,7 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
                 if not any("/snapshots/" in entry["Key"] for entry in versions):
                     return (
                         f"The bucket {bucket} is left. It has no snapshot, and the next deploy creates another one."
-                        " To remove it, choose Empty and then Delete in the S3 console."
+                        " Once this stack is deleted, etcd-resize purge lists the bucket, and can remove it."
                     )
     return ""
 
