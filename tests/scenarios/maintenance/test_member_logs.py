@@ -161,6 +161,21 @@ def test_log_of_a_new_instance_that_does_not_join_is_saved(
     assert url.startswith("https://bucket/_logs/saved/etcd/etcd-2/")
 
 
+def test_instance_that_ec2_does_not_confirm_gets_no_upload_url(
+    uploads: list[tuple[str, str, int]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise Refused("this stack did not create that instance", remedy="")
+
+    world = StuckStack()
+    world.resize(1)
+    world.stuck_status = HANGING
+    monkeypatch.setattr(world.instances, "verify_member_instance", refuse)
+
+    assert world.deploy(2).reason
+    assert uploads == []
+
+
 def test_logs_are_saved_when_a_creation_fails(uploads: list[tuple[str, str, int]]) -> None:
     with pytest.raises(Refused, match="systemctl"):
         StuckStack().create_cluster(2)
