@@ -78,12 +78,13 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
             retries.add(("route53:ListResourceRecordSets", ""))
         # The network function looks up the subnets of a new stack itself.
         lookups = {("ec2:DescribeSubnets", "")} if name == "Network" else set()
+        moves = {("ec2:DescribeInstances", "")} if name == "Network" else set()  # Only for new subnets.
         fencing = (
             {("ec2:DescribeInstanceStatus", "")} if name == "Health" else set()
         )  # Only after a recovery.
         # The functions that write snapshots use their key. The others need it only for stored objects.
         keys = {grant for grant in granted if grant[1] == "key/*" and name not in {"Provider", "Inside"}}
-        expected = UNUSED_PERMISSIONS.keys() & (granted - lookups) | retries | fencing | keys
+        expected = UNUSED_PERMISSIONS.keys() & (granted - lookups) | retries | moves | fencing | keys
         differences[name] = unused ^ expected
     assert {name: grants for name, grants in differences.items() if grants} == {}
     assert_wildcards_only_where_unavoidable(roles["Provider"])
