@@ -15,7 +15,15 @@ from typing import Any
 from etcd_resize.aws.retries import limit_retries
 from etcd_resize.engine.services import create_services, get_time_budget
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import InvalidRequest, MalformedRecord, Refused
+from etcd_resize.errors import (
+    EtcdResizeError,
+    Forbidden,
+    InvalidRequest,
+    MalformedRecord,
+    Refused,
+    Unavailable,
+    Unreached,
+)
 from etcd_resize.maintenance import adoption, authentication, member_logs, offsite_copies
 from etcd_resize.maintenance.context import MaintenanceContext
 from etcd_resize.maintenance.defragmentation import auto_defragment, compact_and_defragment, defragment_all
@@ -33,8 +41,10 @@ def run_maintenance_action(stack: ManagedStack, event: object, budget: float) ->
     """Run the maintenance action that the event names, such as a snapshot, and return its result.
 
     The event has the form ``{"action": …}``, and ``budget`` is the number of seconds that are left. Nothing is run
-    if the cluster has no data yet. Raises InvalidRequest for any other event, and passes on the errors of the
-    action.
+    if the cluster has no data yet. Raises InvalidRequest for any other event.
+
+    A refused request about users or an adoption returns its reason under the key "Refused", because a raised error
+    would fire the alarm for snapshots. All other errors are passed on.
     """
     action = event.get("action") if isinstance(event, Mapping) else None
     if action == operations.UploadMemberLogs.wire_name:  # This must not depend on a connection to etcd.
@@ -48,10 +58,32 @@ def run_maintenance_action(stack: ManagedStack, event: object, budget: float) ->
         names = ", ".join((*ROUTES, operations.UploadMemberLogs.wire_name))
         raise InvalidRequest(f'the event must be {{"action": …}} with one of {names}')
     try:
-        request = from_dict(ROUTES[action].operation, event)
+        request: Any = from_dict(ROUTES[action].operation, event)
     except MalformedRecord as error:
         raise InvalidRequest(error.problem.text) from error
 
+    try:
+        return _run_request(stack, request, budget)
+    except EtcdResizeError as error:
+        if "Refused" not in request.refusal_keys or _is_aws_failure(error):
+            raise
+        logger.warning("%s was refused (%s)", action, type(error).__name__)  # The reason can name a prefix.
+        return {"Refused": str(error)}
+
+
+def _is_aws_failure(error: EtcdResizeError) -> bool:
+    """Return whether AWS has denied or failed a call, which would also stop the scheduled jobs."""
+    is_denial = error.problem.kind == Forbidden.kind
+    return is_denial or any(
+        isinstance(cause, Forbidden | Unavailable | Unreached) for cause in error.list_causes()
+    )
+
+
+def _run_request(
+    stack: ManagedStack, request: operations.MaintenanceOperation[Any], budget: float
+) -> dict[str, Any]:
+    """Connect to the cluster, and return the response of the request's handler."""
+    action = request.wire_name
     takes_snapshot = isinstance(request, operations.CreateSnapshot | operations.SnapshotAndAutoDefragment)
     on_demand = isinstance(request, operations.CreateSnapshot) and request.on_demand
     with log_job_error(Job.SNAPSHOT, on_demand=on_demand) if takes_snapshot else nullcontext():
@@ -92,6 +124,7 @@ ROUTES: Mapping[str, Route[MaintenanceContext]] = index_routes(
     operations.Idle.route_to(lambda *_: operations.UpkeepResponse(Nothing="the scheduled upkeep is turned off")),
     operations.ListUsers.route_to(lambda context, _: authentication.list_users_and_access_gaps(context)),
     operations.AddUser.route_to(authentication.add_user),
+    operations.AddUserWithPrefixes.route_to(authentication.add_user_with_prefixes),
     operations.RemoveUser.route_to(lambda context, request: authentication.remove_user(context, request.user)),
     operations.EnableAuthentication.route_to(lambda context, _: authentication.enable_authentication(context)),
     operations.DisableAuthentication.route_to(lambda context, _: authentication.disable_authentication(context)),

@@ -19,7 +19,7 @@ LOGIN_GRACE_SECONDS = 10.0
 because a change makes etcd verify the password of every pending login again, which takes 0.07 seconds of CPU time
 each."""
 MAX_UNOWNED_PREFIXES = 10
-"""The search for key prefixes that no user can access stops after this many."""
+"""The search for key prefixes that no user can write stops after this many."""
 
 
 def _read_users_and_roles(context: MaintenanceContext) -> tuple[list[users.UserAccount], list[str]]:
@@ -38,7 +38,7 @@ def _get_reserved_user_names(context: MaintenanceContext) -> set[str]:
 def list_users_and_access_gaps(context: MaintenanceContext) -> operations.UserListing:
     """List etcd's users with the keys that they can access.
 
-    The result also says whether authentication is enabled, which key prefixes belong to no user, and which clients
+    The result also says whether authentication is enabled, which key prefixes no user can write, and which clients
     have no user.
     """
     accounts, _ = _read_users_and_roles(context)
@@ -72,22 +72,40 @@ def list_users_and_access_gaps(context: MaintenanceContext) -> operations.UserLi
                 ),
             )
         ),
+        "AcceptsPrefixLists": True,
     }
 
 
 def add_user(context: MaintenanceContext, request: operations.AddUser) -> operations.AddedUser:
     """Add an etcd user with access to one key prefix, or with the role root."""
-    if not request.password:
+    access = None if request.root == "yes" else users.parse_prefix_access([request.prefix], [])
+    return _create_user(context, request.user, request.password, access)
+
+
+def add_user_with_prefixes(
+    context: MaintenanceContext, request: operations.AddUserWithPrefixes
+) -> operations.AddedUser:
+    """Add an etcd user with access to any number of writable and read-only key prefixes."""
+    access = users.parse_prefix_access(request.prefixes, request.read_prefixes)
+    return _create_user(context, request.user, request.password, access)
+
+
+def _create_user(
+    context: MaintenanceContext, name: str, password: str, access: users.PrefixAccess | None
+) -> operations.AddedUser:
+    """Create a user in etcd. Without ``access``, the user gets the role root."""
+    if not password:
         raise Refused("a user needs a password", "add it with etcd-resize user add")
+
     accounts, roles = _read_users_and_roles(context)
-    allowed_prefix = None if request.root == "yes" else request.prefix
-    calls, other_readers = users.plan_add_user(
-        request.user, allowed_prefix, request.password, accounts, roles, _get_reserved_user_names(context)
+    calls, other_users = users.plan_add_user(
+        name, access, password, accounts, roles, _get_reserved_user_names(context)
     )
     context.gateway.auth(*calls)
+
     return {
         "Authentication": "enabled" if context.gateway.asks_for_users() else "disabled",
-        "Others": ", ".join(map(format_name, other_readers)),
+        "Others": ", ".join(map(format_name, other_users)),
     }
 
 

@@ -22,7 +22,7 @@ from cryptography import x509
 from etcd_resize.certificates import pki
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import ManagedStack
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Retryable
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State, StoredSettings
@@ -153,8 +153,8 @@ def cluster(etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[Manage
 def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster) -> None:
     assert cluster.add_user("orders", "/service/orders/") == {"Authentication": "disabled", "Others": ""}
     cluster.add_user("orders2", "/service/orders2/")
-    with pytest.raises(Refused, match="the cluster itself uses the name etcd-member"):
-        cluster.add_user(cluster.issuer.peers, "/service/members/")
+    refusal = cluster.add_user(cluster.issuer.peers, "/service/members/")["Refused"]
+    assert "the cluster itself uses the name etcd-member" in refusal
     assert "OK" in cluster.run_etcdctl("put", "/service/orders2/leader", "theirs", user="orders2")
     for key in ("/service/forgotten/leader", "/service/orders1/a", "/service/orders1/b", "single"):
         assert "OK" in cluster.run_etcdctl("put", key, "value", user="")
@@ -183,6 +183,7 @@ def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster)
         },
         "Unowned": ["/service/forgotten/", "/service/orders1/", "single"],
         "LockedOut": [],
+        "AcceptsPrefixLists": True,
     }
     assert_gateway_gives_only_permitted_keys(cluster, {"Accept": "application/json"})
     assert_gateway_gives_only_permitted_keys(cluster, {})
@@ -232,8 +233,8 @@ def assert_open_watch_outlives_its_user(cluster: ManagedCluster) -> None:
 def test_if_the_functions_cannot_log_in_authentication_is_disabled_again(cluster: ManagedCluster) -> None:
     assert "created" in cluster.run_etcdctl("user", "add", "resizer:another", user="")
     cluster.store_settings(cluster.bucket, EtcdUser="resizer", EtcdPasswordSecret="secret")
-    with pytest.raises(Refused, match=r"disabled again.*could not log in.*does not accept the user resizer"):
-        cluster.run_maintenance("enable-auth")
+    refusal = cluster.run_maintenance("enable-auth")["Refused"]
+    assert re.search(r"disabled again.*could not log in.*does not accept the user resizer", refusal)
     assert cluster.run_maintenance("list-users")["Authentication"] == "disabled"
     cluster.run_etcdctl("user", "delete", "resizer", user="")
     assert cluster.run_maintenance("enable-auth") == {"Authentication": "enabled"}

@@ -10,6 +10,7 @@ from base64 import b64decode
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from itertools import product
 from typing import Any, TypeAlias
 
 from etcd_resize.errors import Refused
@@ -25,6 +26,8 @@ from etcd_resize.model.probes.key_values import encode_key
 from etcd_resize.model.recovery import snapshot_names
 
 AuthCall: TypeAlias = tuple[str, Mapping[str, Any]]
+KeyRange: TypeAlias = tuple[bytes, bytes]
+"""A range of keys, which includes its start and excludes its end."""
 
 ROOT = "root"
 """The name of the role that has all permissions, and of the user that etcd requires before it enables
@@ -45,15 +48,52 @@ class UserAccount:
 
     name: str
     roles: tuple[str, ...]
-    ranges: tuple[tuple[bytes, bytes], ...] = ()
-    """The key ranges that the user's roles may read or write. Each range includes its start and excludes its end."""
+    writable_ranges: tuple[KeyRange, ...] = ()
+    """The key ranges that the user's roles may write."""
+    read_only_ranges: tuple[KeyRange, ...] = ()
+    """The key ranges that the user's roles may only read, except where they overlap a writable range."""
 
     @property
     def access_description(self) -> str:
         """Return a description of the keys that the user can read or write."""
         if ROOT in self.roles:
             return ROOT_ACCESS
-        return ", ".join(_format_key_range(*key_range) for key_range in self.ranges) or "nothing"
+
+        descriptions = [_format_key_range(*key_range) for key_range in self.writable_ranges]
+        descriptions += [
+            f"{_format_key_range(*key_range)} (read-only)"
+            for key_range in self.read_only_ranges
+            if not any(_contains_range(writable, key_range) for writable in self.writable_ranges)
+        ]
+        return ", ".join(descriptions) or "nothing"
+
+
+@dataclass(frozen=True)
+class PrefixAccess:
+    """The key prefixes that a new user may access. ``parse_prefix_access`` validates them."""
+
+    writable: tuple[str, ...]
+    read_only: tuple[str, ...] = ()
+
+
+def parse_prefix_access(writable: Sequence[str], read_only: Sequence[str]) -> PrefixAccess:
+    """Validate the prefixes of a new user, and drop the duplicates.
+
+    Raise Refused if there is no prefix, if one is invalid, or if a read-only prefix would in fact be writable.
+    """
+    if not writable and not read_only:
+        raise Refused("the user would have no permissions", "give it --prefix or --read-prefix")
+    for prefix in (*writable, *read_only):
+        _check_prefix_syntax(prefix)
+
+    for read_prefix, prefix in product(read_only, writable):
+        if read_prefix.startswith(prefix):
+            raise Refused(
+                f"the keys under {read_prefix} cannot be read-only, because the prefix {prefix} makes them writable",
+                "omit this --read-prefix, or choose a --prefix that does not contain it",
+            )
+
+    return PrefixAccess(tuple(dict.fromkeys(writable)), tuple(dict.fromkeys(read_only)))
 
 
 def build_account_queries(users: Sequence[str], roles: Sequence[str]) -> list[AuthCall]:
@@ -74,18 +114,28 @@ def parse_accounts(
 
     The responses must be in the order of the calls from ``build_account_queries``.
     """
-    ranges = {
-        role: tuple(map(_parse_key_range, response.get("perm", ())))
-        for role, response in zip(roles, responses[len(users) :], strict=True)
+    permissions_by_role = {
+        role: response.get("perm", ()) for role, response in zip(roles, responses[len(users) :], strict=True)
     }
     return [
-        UserAccount(
-            user,
-            tuple(response.get("roles", ())),
-            tuple(key_range for role in response.get("roles", ()) for key_range in ranges.get(role, ())),
-        )
+        _parse_account(user, response.get("roles", ()), permissions_by_role)
         for user, response in zip(users, responses, strict=False)
     ]
+
+
+def _parse_account(
+    name: str, roles: Sequence[str], permissions_by_role: Mapping[str, Sequence[Mapping[str, str]]]
+) -> UserAccount:
+    """Build the account of a user from the permissions of its roles."""
+    writable: list[KeyRange] = []
+    read_only: list[KeyRange] = []
+    for role in roles:
+        for permission in permissions_by_role.get(role, ()):
+            # Protobuf's JSON format omits the type READ, because that is the default.
+            ranges = read_only if permission.get("permType", "READ") == "READ" else writable
+            ranges.append(_parse_key_range(permission))
+
+    return UserAccount(name, tuple(roles), tuple(writable), tuple(read_only))
 
 
 def _parse_key_range(permission: Mapping[str, str]) -> tuple[bytes, bytes]:
@@ -107,6 +157,19 @@ def _compute_prefix_end(prefix: bytes) -> bytes:
     return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else END_OF_KEYSPACE
 
 
+def _compute_prefix_range(prefix: str) -> KeyRange:
+    """Return the range of the keys that start with ``prefix``."""
+    return prefix.encode(), _compute_prefix_end(prefix.encode())
+
+
+def _contains_range(outer: KeyRange, inner: KeyRange) -> bool:
+    return outer[0] <= inner[0] and inner[1] <= outer[1]
+
+
+def _overlaps_range(first: KeyRange, second: KeyRange) -> bool:
+    return first[0] < second[1] and second[0] < first[1]
+
+
 def describe_invalid_name(name: str, pattern: re.Pattern[str]) -> str:
     """Say that the name of a user or a client does not match its pattern, and name the character that is the cause."""
     character = describe_refused_character(name, pattern.pattern)
@@ -115,20 +178,20 @@ def describe_invalid_name(name: str, pattern: re.Pattern[str]) -> str:
 
 def plan_add_user(
     name: str,
-    prefix: str | None,
+    access: PrefixAccess | None,
     password: str,
     existing: Collection[UserAccount],
     roles: Collection[str],
     reserved_names: Collection[str],
 ) -> tuple[list[AuthCall], list[str]]:
-    """Return the calls to etcd's Auth service that add a user with access to the keys under ``prefix``.
+    """Return the calls to etcd's Auth service that add a user with access to some key prefixes.
 
-    The second result lists the other users that can already read keys under that prefix.
+    The second result lists the other users that can already access keys under those prefixes.
 
-    If ``prefix`` is None, the user gets the root role. ``roles`` contains the names of all existing roles.
+    If ``access`` is None, the user gets the root role. ``roles`` contains the names of all existing roles.
     ``reserved_names`` contains the user names of the functions and the members.
 
-    Raise Refused if the name or the prefix cannot be used.
+    Raise Refused if the name or a prefix cannot be used.
     """
     if not USER_NAME_PATTERN.fullmatch(name):
         raise Refused(
@@ -142,24 +205,32 @@ def plan_add_user(
         raise Refused(f"the user {name} exists", f"choose another name, or run {command} first")
 
     add_call: AuthCall = ("UserAdd", {"name": name, "password": password})
-    if prefix is None:
+    if access is None:
         return [add_call, ("UserGrantRole", {"user": name, "role": ROOT})], []
 
     if name in roles:
         raise Refused(f"etcd has a role {name}, which other users may have", "choose another name")
 
-    other_readers = _validate_prefix_and_find_other_readers(prefix, existing)
-    permission = {
-        "permType": "READWRITE",
-        "key": encode_key(prefix.encode()),
-        "rangeEnd": encode_key(_compute_prefix_end(prefix.encode())),
-    }
-    return [
+    functions_account = UserAccount("the functions", (), (_compute_prefix_range(RESERVED_PREFIX),))
+    accounts = [*existing, functions_account]
+    for prefix in access.writable:
+        _check_prefix_is_free(prefix, accounts)
+
+    calls = [
         add_call,
         ("RoleAdd", {"name": name}),
-        ("RoleGrantPermission", {"name": name, "perm": permission}),
+        *(_build_grant_call(name, "READWRITE", prefix) for prefix in access.writable),
+        *(_build_grant_call(name, "READ", prefix) for prefix in access.read_only),
         ("UserGrantRole", {"user": name, "role": name}),
-    ], other_readers
+    ]
+    return calls, _find_users_with_access([*access.writable, *access.read_only], accounts)
+
+
+def _build_grant_call(role: str, permission_type: str, prefix: str) -> AuthCall:
+    """Build the call that grants a role access to the keys under a prefix."""
+    start, end = _compute_prefix_range(prefix)
+    permission = {"permType": permission_type, "key": encode_key(start), "rangeEnd": encode_key(end)}
+    return "RoleGrantPermission", {"name": role, "perm": permission}
 
 
 def _check_prefix_syntax(prefix: str) -> None:
@@ -187,31 +258,30 @@ def _check_prefix_syntax(prefix: str) -> None:
         )
 
 
-def _validate_prefix_and_find_other_readers(prefix: str, existing: Collection[UserAccount]) -> list[str]:
-    """Validate a new user's key prefix, and return the existing users that can read keys under that prefix.
-
-    Raise Refused if the prefix is invalid, or if it contains a whole key range of another user.
-    """
-    _check_prefix_syntax(prefix)
-
-    prefix_start = prefix.encode()
-    prefix_end = _compute_prefix_end(prefix.encode())
-    functions_account = UserAccount(
-        "the functions", (), ((RESERVED_PREFIX.encode(), _compute_prefix_end(RESERVED_PREFIX.encode())),)
+def _check_prefix_is_free(prefix: str, accounts: Collection[UserAccount]) -> None:
+    """Raise Refused if a writable prefix contains a whole key range that another user can write."""
+    prefix_range = _compute_prefix_range(prefix)
+    owners = sorted(
+        account.name
+        for account in accounts
+        if any(_contains_range(prefix_range, key_range) for key_range in account.writable_ranges)
     )
-    overlapping = [
-        (account.name, prefix_start <= range_start and range_end <= prefix_end)
-        for account in (*existing, functions_account)
-        for range_start, range_end in account.ranges
-        if prefix_start < range_end and range_start < prefix_end
-    ]
-
-    if contained_users := sorted({name for name, is_contained in overlapping if is_contained}):
+    if owners:
         raise Refused(
-            f"the prefix {prefix} contains keys of {', '.join(contained_users)}",
-            "choose another one",
+            f"the prefix {prefix} contains keys of {', '.join(owners)}",
+            "choose another one, or use --read-prefix if the user only reads them",
         )
-    return sorted({name for name, _ in overlapping})
+
+
+def _find_users_with_access(prefixes: Iterable[str], accounts: Collection[UserAccount]) -> list[str]:
+    """Return the names of the users that can read or write a key under one of the prefixes."""
+    names = {
+        account.name
+        for account, prefix_range in product(accounts, map(_compute_prefix_range, prefixes))
+        for key_range in (*account.writable_ranges, *account.read_only_ranges)
+        if _overlaps_range(prefix_range, key_range)
+    }
+    return sorted(names)
 
 
 def encode_key_ranges(ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
@@ -220,13 +290,15 @@ def encode_key_ranges(ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, 
 
 
 def find_root_only_key_ranges(existing: Collection[UserAccount]) -> list[tuple[str, str]]:
-    """Return the key ranges that only users with the root role can read, with their bounds in base64.
+    """Return the key ranges that only users with the root role can write, with their bounds in base64.
+
+    A read-only user does not count, because the application that writes these keys may still lack a user.
 
     The keys under ``RESERVED_PREFIX`` are left out. Pass the result to ``EtcdClient.first_keys``.
     """
     owned = [
-        (RESERVED_PREFIX.encode(), _compute_prefix_end(RESERVED_PREFIX.encode())),
-        *(key_range for account in existing for key_range in account.ranges),
+        _compute_prefix_range(RESERVED_PREFIX),
+        *(key_range for account in existing for key_range in account.writable_ranges),
     ]
     ranges = []
     gap_start = b"\0"

@@ -15,6 +15,7 @@ from etcd_resize.planning.access.users import (
     find_root_only_key_ranges,
     get_prefix_and_remaining_range,
     parse_accounts,
+    parse_prefix_access,
     plan_add_user,
     plan_remove_user,
     select_snapshots_to_measure_growth,
@@ -31,7 +32,9 @@ ROLES = ["orders", "reader"]
 
 def add_user(name: str, prefix: str, existing: list[UserAccount]) -> list[str]:
     """Plan a new user, and return the names of the other users that can read its keys."""
-    return plan_add_user(name, prefix, "secret", existing, ROLES, RESERVED_NAMES)[1]
+    return plan_add_user(name, parse_prefix_access([prefix], []), "secret", existing, ROLES, RESERVED_NAMES)[
+        1
+    ]
 
 
 @pytest.mark.parametrize(
@@ -62,6 +65,59 @@ def test_a_user_or_prefix_that_is_taken_or_too_wide_is_refused(name: str, prefix
 def test_users_that_can_read_new_prefix_are_reported() -> None:
     assert add_user("new", "/service/orders2/", EXISTING_USERS) == ["metrics"]
     assert add_user("new", "/service/orders/backup/", EXISTING_USERS) == ["metrics", "orders"]
+
+
+@pytest.mark.parametrize(
+    ("writable", "read_only", "reason"),
+    [
+        ([], [], "would have no permissions"),
+        (["/a/", ""], [], "the prefix is empty"),
+        (["/a/"], [""], "the prefix is empty"),
+        ([], ["/b"], "end it with a slash"),
+        ([], ["/b\u00e4/"], "in printable ASCII"),
+        (["/a/"], ["/a/"], "the keys under /a/ cannot be read-only"),
+        (["/b/", "/a/"], ["/a/flags/"], "the prefix /a/ makes them writable"),
+    ],
+)
+def test_invalid_or_contradictory_prefixes_are_refused(
+    writable: list[str], read_only: list[str], reason: str
+) -> None:
+    with pytest.raises(Refused, match=reason):
+        parse_prefix_access(writable, read_only)
+
+
+def test_each_prefix_is_granted_once_with_its_own_permission() -> None:
+    access = parse_prefix_access(["/a/", "/service/new/", "/a/"], ["/service/", "/service/"])
+
+    calls, others = plan_add_user("new", access, "secret", EXISTING_USERS[:1], ROLES, RESERVED_NAMES)
+
+    permissions = [fields["perm"] for name, fields in calls if name == "RoleGrantPermission"]
+    assert [(permission["permType"], b64decode(permission["key"])) for permission in permissions] == [
+        ("READWRITE", b"/a/"),
+        ("READWRITE", b"/service/new/"),
+        ("READ", b"/service/"),
+    ]
+    assert others == ["orders"]
+
+
+def test_second_prefix_cannot_take_the_keys_of_another_user() -> None:
+    access = parse_prefix_access(["/a/", "/service/orders/"], [])
+
+    with pytest.raises(Refused, match="contains keys of orders"):
+        plan_add_user("new", access, "secret", EXISTING_USERS[:1], ROLES, RESERVED_NAMES)
+
+
+def test_read_only_user_owns_no_keys() -> None:
+    flags_reader = UserAccount("reader", ("reader",), read_only_ranges=((b"/flags/", b"/flags0"),))
+
+    assert add_user("new", "/flags/", [flags_reader]) == ["reader"]
+    assert find_root_only_key_ranges([flags_reader]) == find_root_only_key_ranges([])
+
+
+def test_range_that_another_role_makes_writable_is_not_listed_as_read_only() -> None:
+    account = UserAccount("app", (), ((b"/a/", b"/a0"),), ((b"/a/b/", b"/a/b0"), (b"/c/", b"/c0")))
+
+    assert account.access_description == "/a/, /c/ (read-only)"
 
 
 def test_unowned_key_ranges_are_gaps_between_user_prefixes() -> None:
@@ -98,7 +154,7 @@ def test_shared_role_is_kept_when_user_is_removed() -> None:
 
 def test_user_permissions_are_described_as_granted() -> None:
     def build_permission(key: bytes, end: bytes) -> dict[str, str]:
-        return {"key": b64encode(key).decode(), "rangeEnd": b64encode(end).decode()}
+        return {"key": b64encode(key).decode(), "rangeEnd": b64encode(end).decode(), "permType": "READWRITE"}
 
     role = {
         "perm": [
