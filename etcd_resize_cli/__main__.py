@@ -163,6 +163,8 @@ def main(argv: list[str] | None = None) -> int:
         with show_activity(is_enabled=not _asks_for_json(command_line)), ExitStack() as output_context:
             with report_activity("starting"):
                 arguments = _parse_arguments(command_line or ["--help"])
+                # The import is slow, so it belongs to this activity.
+                load_subcommand(SUBCOMMANDS[arguments.command].module_name)
             output = SUBCOMMANDS[arguments.command].classify_output(arguments)
             output_context.enter_context(configure_output(stdout=output))
 
@@ -172,7 +174,7 @@ def main(argv: list[str] | None = None) -> int:
                 load_subcommand("completion").print_script(arguments.shell)
                 return (status := 0)
             return (status := _run_command_and_report_errors(arguments, command_line, output_context))
-    except KeyboardInterrupt:  # The parser was still importing the subcommand, so nothing has started.
+    except KeyboardInterrupt:  # The subcommand was still being imported, so nothing has started.
         return 1
     except SystemExit as system_exit:  # argparse exits after --help or an invalid option.
         status = system_exit.code
@@ -186,7 +188,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _asks_for_json(command_line: Sequence[str]) -> bool:
-    """Return whether a command line has ``--json`` or its abbreviation. The parser would first load the subcommand."""
+    """Return whether a command line has ``--json`` or its abbreviation. This is needed before it is parsed."""
     return any(word.startswith("--j") and "--json".startswith(word) for word in command_line)
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from etcd_resize.aws import NOT_TERMINATED_FILTER, PROVIDER_TAG, STACK_ID_TAG, find_instances
+from etcd_resize.aws import NOT_TERMINATED_FILTER, STACK_ID_TAG, find_instances
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 from etcd_resize.model.formats.operation import ResponseT
 from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance import maintenance_operations as operations

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 
-from etcd_resize.aws import PROVIDER_TAG, find_instances, parse_tags
+from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize.errors import Refused
-from etcd_resize.model.aws.instances import TERMINATED
+from etcd_resize.model.aws.instances import PROVIDER_TAG, TERMINATED
 from etcd_resize.model.health.report import StoredMember
 from etcd_resize.model.records import State
 from etcd_resize.planning.health.assessment import Assessment, assess_cluster

@@ -13,14 +13,9 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from etcd_resize.aws import (
-    NOT_TERMINATED_FILTER,
-    PROVIDER_TAG,
-    find_instances,
-    parse_tags,
-)
+from etcd_resize.aws import NOT_TERMINATED_FILTER, find_instances, parse_tags
 from etcd_resize.aws.queries import is_from_nested_stack
-from etcd_resize.model.aws.instances import TERMINATED, MemberInstance
+from etcd_resize.model.aws.instances import PROVIDER_TAG, TERMINATED, MemberInstance
 from etcd_resize.model.health.report import (
     StoredMember,
 )

@@ -10,10 +10,11 @@ from functools import partial
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags, paginate
+from etcd_resize.aws import find_instances, format_tags, paginate
 from etcd_resize.errors import REPAIR_COMMAND, Retryable
 from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.gate import DisruptionGate
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize.model.maintenance.jobs import Job
 from etcd_resize.model.maintenance.maintenance_operations import CheckHealth, DefragmentAll

@@ -10,22 +10,8 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.roles.service_roles import choose_service_role_and_prepare_stack
 from etcd_resize_cli.subcommands.inputs import read_command_line
-from etcd_resize_cli.subcommands.options import add_yes_option
 from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.terminal.output import print_text
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize adopt``."""
-    parser.add_argument(
-        "--dry-run", action="store_true", help="only run the checks, and print what would happen"
-    )
-    add_yes_option(parser)
-    parser.add_argument(
-        "--force",
-        action="store_true",
-        help="go on although clients use the old members, or the stack's members survive fewer failures",
-    )
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

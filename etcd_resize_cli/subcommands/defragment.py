@@ -15,7 +15,6 @@ from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.inputs import read_global_options
-from etcd_resize_cli.subcommands.options import add_yes_option
 from etcd_resize_cli.subcommands.output import print_function_response
 from etcd_resize_cli.terminal.activity import report_activity
 from etcd_resize_cli.terminal.output import print_text, print_to_stderr
@@ -29,12 +28,6 @@ UNSAVED_HISTORY_NOTICE = (
     "Without that snapshot, the compaction loses for good each overwritten or deleted value that no earlier snapshot"
     " has."
 )
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize defragment``."""
-    parser.add_argument("--compact", action="store_true", help="first discard the history of old revisions")
-    add_yes_option(parser)
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

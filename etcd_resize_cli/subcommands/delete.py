@@ -9,20 +9,7 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deletion.procedure import delete_cluster
 from etcd_resize_cli.deployment.checks.user_resources import warn_about_deleted_resources
 from etcd_resize_cli.subcommands.inputs import read_global_options
-from etcd_resize_cli.subcommands.options import (
-    add_yes_option,
-)
 from etcd_resize_cli.terminal.console import create_console
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize delete``."""
-    parser.add_argument(
-        "--without-snapshot",
-        action="store_true",
-        help="delete the stack even if no last snapshot can be taken",
-    )
-    add_yes_option(parser)
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

@@ -7,21 +7,11 @@ import argparse
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.samconfig.selection import read_chosen_environment
 from etcd_resize_cli.subcommands.inputs import read_global_options
-from etcd_resize_cli.subcommands.options import (
-    add_parameter_arguments,
-    add_stack_change_options,
-)
 from etcd_resize_cli.subcommands.stack_changes import (
     apply_environment,
     build_stack_changer,
     upload_and_deploy,
 )
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize deploy``."""
-    add_parameter_arguments(parser, "ClusterSize=3")
-    add_stack_change_options(parser)
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import os
 import signal
 import sys
@@ -13,17 +12,6 @@ from etcd_resize_cli.terminal.output import print_to_stderr
 from etcd_resize_cli.terminal.screen import get_terminal_width, wrap_text
 
 TERMINAL_LINK_FORMAT = "{label} (`{target}`)"
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize help``."""
-    parser.add_argument(
-        "topic",
-        nargs="*",
-        metavar="TOPIC",
-        help="a page like lost-quorum, a path that a message has printed, or words to search for"
-        " (default: list all topics)",
-    )
 
 
 def print_topic(topic: str) -> int:

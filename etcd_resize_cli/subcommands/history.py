@@ -19,20 +19,6 @@ from etcd_resize_cli.terminal.output import print_text
 MAX_HOURS = 1_000_000
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize history``."""
-    parser.add_argument(
-        "--prefix",
-        action="append",  # A repeated option is an error, instead of silently replacing the first one.
-        help="only the keys under this prefix, like /config/orders/, and also their newest overwrites",
-    )
-    parser.add_argument(
-        "--hours",
-        type=float,
-        help="how far to look back through the stored snapshots (default: only the history that etcd still has)",
-    )
-
-
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Print the recent deletions, each with the command that undoes it."""
     prefix = _parse_prefix(arguments.prefix or [""])

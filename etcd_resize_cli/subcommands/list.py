@@ -9,12 +9,6 @@ from etcd_resize_cli.diagnosis.output import cluster_list
 from etcd_resize_cli.subcommands.inputs import read_global_options
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize list``."""
-    parser.add_argument("--all-regions", action="store_true", help="show the clusters of all regions")
-    parser.add_argument("--json", action="store_true", help="print the list as JSON")
-
-
 def run(account: Account, _: str, arguments: argparse.Namespace) -> int:
     """Print the clusters of one or all regions. Return 1 if one is not healthy, or a region cannot be listed."""
     are_healthy = cluster_list.print_clusters_and_check_all_healthy(

@@ -8,15 +8,6 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deletion.purge.procedure import purge_deleted_stacks
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.inputs import read_global_options
-from etcd_resize_cli.subcommands.options import add_yes_option
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize purge``."""
-    parser.add_argument(
-        "--dry-run", action="store_true", help="only list what would be removed, and what stays"
-    )
-    add_yes_option(parser, "do not ask for confirmation; this needs --stack")
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

@@ -18,21 +18,10 @@ from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
 from etcd_resize_cli.subcommands.inputs import read_global_options
-from etcd_resize_cli.subcommands.options import (
-    add_recovery_options,
-    add_yes_option,
-)
 from etcd_resize_cli.subcommands.recoveries import build_stack_operations
 from etcd_resize_cli.subcommands.status import print_problems_and_advice
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
 from etcd_resize_cli.terminal.output import print_text
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize repair``."""
-    parser.add_argument("--dry-run", action="store_true", help="only print the next steps")
-    add_recovery_options(parser)
-    add_yes_option(parser)
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

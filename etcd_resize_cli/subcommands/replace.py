@@ -13,27 +13,12 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import replacement
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.subcommands.inputs import read_command_line
-from etcd_resize_cli.subcommands.options import (
-    add_stack_change_options,
-)
 from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
     check_no_data_is_discarded,
 )
 from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.zones.move import prepare_move
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize replace``."""
-    parser.add_argument(
-        "words", nargs="*", metavar="MEMBER|NAME=VALUE", help="like etcd-2, or like VolumeSize=40"
-    )
-    parser.add_argument("--all", action="store_true", help="replace all members")
-    parser.add_argument(
-        "--zone", help="move the members to this availability zone, like us-east-1b or use1-az2"
-    )
-    add_stack_change_options(parser)
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

@@ -15,22 +15,11 @@ from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.errors import CommandError, UpdateError
-from etcd_resize_cli.subcommands.options import (
-    add_stack_change_options,
-)
 from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
     check_no_data_is_discarded,
 )
 from etcd_resize_cli.terminal.activity import report_activity
-
-VALID_CLUSTER_SIZES = tuple("1234567")
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize resize``."""
-    parser.add_argument("size", type=_parse_cluster_size, metavar="SIZE", help="from 1 to 7")
-    add_stack_change_options(parser)
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
@@ -49,12 +38,6 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     plan = f"{name}: ClusterSize {current_size} → {arguments.size}. {description}"
     changer.update(stack, {"ClusterSize": str(arguments.size)}, plan=plan)
     return 0
-
-
-def _parse_cluster_size(text: str) -> int:
-    if text not in VALID_CLUSTER_SIZES:
-        raise argparse.ArgumentTypeError(f"{text!r} must be a number from 1 to 7, like 5")
-    return int(text)
 
 
 def _require_healthy_voters(account: Account, stack: Stack) -> None:

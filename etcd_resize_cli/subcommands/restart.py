@@ -11,19 +11,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line.input_files import read_small_file
 from etcd_resize_cli.restart.procedure import restart_members
-from etcd_resize_cli.subcommands.parsers import parse_path
 from etcd_resize_cli.terminal.console import create_console
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize restart``."""
-    parser.add_argument("members", nargs="+", metavar="MEMBER", help="like etcd-2")
-    parser.add_argument(
-        "--user-data",
-        type=parse_path,
-        metavar="FILE",
-        help="replace the UserData of the instances by this file",
-    )
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

@@ -6,13 +6,7 @@ import argparse
 
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment.terraform import upload_release_and_generate_terraform_config
-from etcd_resize_cli.subcommands.options import add_vpc_argument
 from etcd_resize_cli.terminal.output import print_text, print_to_stderr
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize terraform``."""
-    add_vpc_argument(parser)
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

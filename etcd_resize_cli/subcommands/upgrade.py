@@ -14,25 +14,11 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.deployment import replacement, versions
 from etcd_resize_cli.deployment.checks import upgrade_checks
 from etcd_resize_cli.deployment.messages import risks
-from etcd_resize_cli.subcommands.options import (
-    add_stack_change_options,
-)
 from etcd_resize_cli.subcommands.stack_changes import (
     build_changer_with_role,
     warn_about_ignored_stack_options,
 )
 from etcd_resize_cli.terminal.interruptions import report_if_interrupted
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize upgrade``."""
-    parser.add_argument(
-        "versions",
-        nargs="*",
-        metavar="VERSION",
-        help="like 3.7.5, by default the newest patch release; intermediate releases can precede it",
-    )
-    add_stack_change_options(parser)
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

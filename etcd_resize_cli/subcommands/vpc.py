@@ -12,17 +12,7 @@ from etcd_resize_cli.deployment import sam_environment
 from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.subcommands.inputs import read_global_options
-from etcd_resize_cli.subcommands.options import add_vpc_argument
 from etcd_resize_cli.terminal.output import print_text, print_to_stderr
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize vpc``."""
-    add_vpc_argument(parser)
-    parser.add_argument("--instance-type", default="", help="the instance type of the members")
-    parser.add_argument(
-        "--zones", action="store_true", help="print Zones for a new VPC of network.yaml instead"
-    )
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

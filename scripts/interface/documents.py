@@ -20,8 +20,9 @@ from unittest.mock import patch
 from botocore.client import BaseClient
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import PROVIDER_TAG, STACK_ID_TAG, format_tags
+from etcd_resize.aws import STACK_ID_TAG, format_tags
 from etcd_resize.errors import Problem
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 from etcd_resize.model.certificates.certificate_operations import CertificateListing
 from etcd_resize.model.formats.serialization import to_dict, to_json
 from etcd_resize.model.health.report import DEGRADED, HealthReport, StoredMember

@@ -15,6 +15,10 @@ from etcd_resize.model.formats.text import describe_refused_character
 from etcd_resize_cli.cloud.iam.bucket_grants import get_folder_entry
 from etcd_resize_cli.stack_parameters import StackParameters
 
+PREFIX_ROLE_TEMPLATE_NAME = "prefix-role.yaml"
+TEMPLATE_PREFIX_PARAMETER = "Prefix"
+WHOLE_ACCOUNT_OPTION = "--whole-account"
+"""The option of ``etcd-resize role`` that selects the role without a prefix."""
 MAX_PREFIX_LENGTH = 20
 """CloudFormation keeps about 25 characters of a stack's name in the names that it generates for roles and buckets."""
 PREFIX_PATTERN = re.compile(r"[a-z][a-z0-9-]*")

@@ -15,6 +15,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.iam.role_prefixes import (
     LIST_PARAMETERS,
     ROLE_STACK_NAME,
+    WHOLE_ACCOUNT_OPTION,
     RoleReach,
     find_prefix_error,
     has_default_prefix,
@@ -26,13 +27,11 @@ from etcd_resize_cli.cloud.session.account import Account
 ROLE_NAME = "etcd-resize"
 """The name of the whole-account role, with which the names of the other roles begin."""
 ROLE_TEMPLATE_NAME = "role.yaml"
-PREFIX_ROLE_TEMPLATE_NAME = "prefix-role.yaml"
 BOUNDARY_PARAMETER = "PermissionsBoundary"
 """The cluster stack's parameter for the permissions boundary. The service role creates only roles with its boundary."""
 ROLE_COMMAND = "etcd-resize role"
 """The command that updates the role of the stack that ``--stack`` names. Each advised command gets that option."""
 CREATE_DEFAULT_ROLE_ADVICE = f"To create a role, run {ROLE_COMMAND}"
-WHOLE_ACCOUNT_OPTION = "--whole-account"
 WHOLE_ACCOUNT_ROLE = "the whole-account role, which reaches other workloads' secrets and buckets"
 """The words with which all advice names the role without a prefix."""
 ROLE_TAG_PREFIX = "etcd-resize:"

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
-from etcd_resize.aws import PROVIDER_TAG
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 
 STACK_NAMES = "<stacks>"
 """The placeholder for the pattern of the stacks' names. operator_policies.py replaces it."""

@@ -31,10 +31,14 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
     find_stack,
     get_stack,
 )
-from etcd_resize_cli.cloud.iam.role_prefixes import ROLE_STACK_NAME, find_prefix_error
+from etcd_resize_cli.cloud.iam.role_prefixes import (
+    PREFIX_ROLE_TEMPLATE_NAME,
+    ROLE_STACK_NAME,
+    TEMPLATE_PREFIX_PARAMETER,
+    find_prefix_error,
+)
 from etcd_resize_cli.cloud.iam.roles import (
     BOUNDARY_PARAMETER,
-    PREFIX_ROLE_TEMPLATE_NAME,
     ROLE_NAME,
     ROLE_TEMPLATE_NAME,
     ServiceRole,
@@ -54,7 +58,6 @@ from etcd_resize_cli.deployment.messages.failure_report import explain_last_fail
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal.output import print_text
 
-TEMPLATE_PREFIX_PARAMETER = "Prefix"
 NO_UPDATES_MESSAGE = "No updates are to be performed"
 
 

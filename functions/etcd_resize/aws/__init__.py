@@ -41,8 +41,6 @@ CLIENT_CONFIG = Config(
 )
 """Short timeouts and few retries, so that a service that does not respond soon leads to an error message."""
 
-PROVIDER_TAG = "etcd-resize:provider"
-"""The tag that an instance must have before the stack's functions are permitted to change it."""
 STACK_ID_TAG = "aws:cloudformation:stack-id"
 """The tag that CloudFormation puts on its resources. Only AWS can set it, so a copy of an instance never has ours."""
 NOT_TERMINATED_FILTER = {"instance-state-name": ("pending", "running", "stopping", "stopped")}

@@ -13,7 +13,6 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import (
     CLIENT_CONFIG,
-    PROVIDER_TAG,
     STACK_ID_TAG,
     find_instances,
     get_error_code,
@@ -29,6 +28,7 @@ from etcd_resize.model.aws.denials import WITHOUT_PROTECTION, DenialHint
 from etcd_resize.model.aws.instances import (
     FAILED_ZONE_STATES,
     INSUFFICIENT_CAPACITY_CODE,
+    PROVIDER_TAG,
     TERMINATED,
     Ec2Status,
     ImageDescription,

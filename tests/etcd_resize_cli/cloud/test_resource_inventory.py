@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import PROVIDER_TAG, format_tags
+from etcd_resize.aws import format_tags
 from etcd_resize.errors import REPAIR_COMMAND
-from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.instances import PROVIDER_TAG, MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import resource_inventory

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.aws import PROVIDER_TAG
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State

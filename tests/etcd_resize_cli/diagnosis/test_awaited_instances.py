@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from etcd_resize.aws import PROVIDER_TAG
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, UNREADY_LOG_PREFIX, WAIT_LOG_PREFIX
 from etcd_resize_cli.diagnosis.progress import find_logged_step
 from tests.support.account.clusters import add_cluster

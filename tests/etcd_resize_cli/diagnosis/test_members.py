@@ -8,9 +8,9 @@ from unittest.mock import ANY
 
 import pytest
 
-from etcd_resize.aws import PROVIDER_TAG, STACK_ID_TAG, format_tags
+from etcd_resize.aws import STACK_ID_TAG, format_tags
 from etcd_resize.aws.vpc import NetworkInterfaces
-from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.instances import PROVIDER_TAG, MemberInstance
 from etcd_resize.model.health.report import HealthReport, ReportedMember, StoredMember
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session.account import Account

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize.aws import PROVIDER_TAG
 from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.membership import Member
 from etcd_resize_cli.repair.planned_repairs import Repair, select_remaining_repairs

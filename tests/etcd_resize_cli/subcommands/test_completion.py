@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
 from playground.host.tools import ROOT
 from tests.support.checkout.doc_pages import read_command_blocks
 
@@ -36,6 +37,16 @@ COMPLETIONS = {
     "role --template < cloud-c\t": "role --template",
 }
 """The command line that results from each sequence of keys."""
+SLOW_PACKAGES = {"boto3", "botocore.client", "cryptography", "grpc", "rich", "etcd_resize.model.specs"}
+LIST_IMPORTS_SCRIPT = """
+import os, sys
+from etcd_resize_cli.__main__ import main
+
+# argcomplete ends the process with os._exit.
+exit_process = os._exit
+os._exit = lambda status: (print(*sys.modules, file=sys.__stdout__, flush=True), exit_process(status))
+main()
+"""
 
 
 class InteractiveShell:
@@ -117,6 +128,7 @@ def test_tab_completes_subcommands_options_topics_and_parameters_without_aws(
     ("command", "unused_packages"),
     [
         ("--help", {"argcomplete", "boto3", "rich"}),
+        ("restore --help", {"argcomplete", "boto3", "rich"}),
         ("completion bash", {"boto3", "cryptography", "rich", "yaml"}),
     ],
 )
@@ -132,3 +144,44 @@ def test_command_does_not_wait_for_packages_that_it_does_not_use(
     )
     imported = {line.rpartition("|")[2].strip() for line in process.stderr.splitlines()}
     assert imported & {"argparse", *unused_packages} == {"argparse"}
+
+
+def press_tab(words: str, folder: Path) -> tuple[list[str], set[str]]:
+    """Complete a command line in a new process, and return the completions and the imported modules."""
+    line = f"etcd-resize {words}"
+    completions_file = folder / "completions"
+    environment = {
+        **os.environ,
+        "_ARGCOMPLETE": "1",
+        "_ARGCOMPLETE_STDOUT_FILENAME": str(completions_file),
+        "COMP_LINE": line,
+        "COMP_POINT": str(len(line)),
+    }
+
+    output = subprocess.check_output(
+        [sys.executable, "-c", LIST_IMPORTS_SCRIPT], text=True, cwd=ROOT, env=environment
+    )
+    return completions_file.read_text().split(), set(output.split())
+
+
+@pytest.mark.parametrize(
+    ("words", "completion"),
+    [
+        *(
+            (f"{name} --stack orders --", "--region")
+            for name in SUBCOMMANDS
+            if name not in {"logs", "samconfig"}
+        ),
+        ("client add --", "--kubernetes"),
+        ("deploy --yes Cluster", "ClusterSize="),
+        ("restore s3://copies/ Tls=", "off"),
+        ("role --policy ", "on-call"),
+        ("role Upl", "UploadBucket="),
+        ("user-data Cluster", "ClusterSize="),
+    ],
+)
+def test_tab_imports_no_slow_package(words: str, completion: str, tmp_path: Path) -> None:
+    completions, modules = press_tab(words, tmp_path)
+
+    assert any(offered.endswith(completion) for offered in completions), completions
+    assert modules & {"argcomplete", *SLOW_PACKAGES} == {"argcomplete"}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize.aws import PROVIDER_TAG
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import REGION, Document
 from tests.support.account.services.ec2 import InstanceRecord

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from etcd_resize.aws import PROVIDER_TAG
+from etcd_resize.model.aws.instances import PROVIDER_TAG
 from tests.support.account.services import REGION, build_error
 from tests.support.account.services.ec2 import Ec2Service, InstanceRecord
 from tests.support.fakes.builders import events

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+PROVIDER_TAG = "etcd-resize:provider"
+"""The tag that an instance must have before the stack's functions are permitted to change it."""
 TERMINATED = "terminated"
 """The EC2 state of an instance that no longer exists."""
 INSUFFICIENT_CAPACITY_CODE = "InsufficientInstanceCapacity"
