@@ -7,7 +7,7 @@ import argparse
 from etcd_resize.model.aws.stack_status import Phase, StackStatus, WayOut
 from etcd_resize_cli.cloud.cloudformation.releases import describe_old_stack
 from etcd_resize_cli.cloud.cloudformation.stack_failures import (
-    find_last_failures,
+    find_recent_failures,
     has_operation_after_failures,
 )
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
@@ -34,6 +34,9 @@ from etcd_resize_cli.manual.topics import format_reading_hints
 from etcd_resize_cli.subcommands.inputs import read_global_options
 from etcd_resize_cli.terminal.output import print_text
 
+MAX_SEARCHED_OPERATIONS = 10
+"""How many successful operations end the search for a failure. Each page of a stack's history takes a request."""
+
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     """Print the error messages of the stack's last failed operation, and what to do about them."""
@@ -46,17 +49,22 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         )
 
     client = account.client("cloudformation")
-    get_failures = start_read(find_last_failures, client, name)
+    max_operations = None if stack.status.has_failed else MAX_SEARCHED_OPERATIONS
+    get_failures = start_read(find_recent_failures, client, name, max_operations)
     with denials.skip_on_error("check whose template the stack has"):
         stack = identify_stack(account, stack)
     warn_about_unknown_parameters(options, stack.name, account.region, stack)
 
     failures = get_failures()
+    no_failure_text = "Nothing has failed."
+    if failures is None:
+        failures = []
+        no_failure_text = f"Nothing has failed in the last {MAX_SEARCHED_OPERATIONS} changes."
+
     if stack.status.phase == Phase.SUCCEEDED and has_operation_after_failures(client, name, failures):
         print_text("A later change has succeeded, so this failure is resolved:")
     report = (
-        failure_report.explain_failures(account, failures, stack.status, kind=stack.kind)
-        or "Nothing has failed."
+        failure_report.explain_failures(account, failures, stack.status, kind=stack.kind) or no_failure_text
     )
     details = (
         failure_report.explain_cancelled_update(account, stack, failures),

@@ -7,9 +7,10 @@ Once a nested stack is deleted, CloudFormation finds its events only by stack ID
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
+from itertools import islice
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
@@ -49,21 +50,38 @@ class StackFailure:
 
 def find_last_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
     """Return the failures of the most recent failed stack operation, oldest first, or an empty list."""
-    get_failed_operation = start_read(_find_last_failed_operation, cloudformation, stack)
-    validation_failures = find_validation_failures(cloudformation, stack)
-    if (failed_operation := get_failed_operation()) is None:
-        return validation_failures
+    return find_recent_failures(cloudformation, stack, max_operations=None) or []
+
+
+def find_recent_failures(
+    cloudformation: Any, stack: str, max_operations: int | None
+) -> list[StackFailure] | None:
+    """Return the result of ``find_last_failures``, or None if the search has ended before the oldest operation.
+
+    The search ends after ``max_operations`` without a failure, unless CloudFormation reports that something has failed.
+    """
+    operations = iter_operation_start_times_and_failures(cloudformation, stack)
+    get_failed_operation = start_read(_find_failed_operation, islice(operations, max_operations))
+    failed_events = _fetch_failed_events(cloudformation, stack)
+    failed_operation = get_failed_operation()
+
+    if failed_operation is None and failed_events:
+        failed_operation = _find_failed_operation(operations)
+
+    validation_failures = _extract_validation_failures(failed_events, stack)
+    if failed_operation is None:
+        has_older_operations = next(operations, None) is not None
+        return None if has_older_operations else validation_failures
 
     started_at, operation_failures = failed_operation
     is_validation_newer = validation_failures and validation_failures[0].at >= started_at
     return validation_failures if is_validation_newer else operation_failures
 
 
-def _find_last_failed_operation(
-    cloudformation: Any, stack: str
+def _find_failed_operation(
+    operations: Iterable[tuple[datetime, list[StackFailure]]],
 ) -> tuple[datetime, list[StackFailure]] | None:
-    """Return the start time and the failures of the newest operation that has any, or None."""
-    operations = iter_operation_start_times_and_failures(cloudformation, stack)
+    """Return the start time and the failures of the first operation that has any, or None."""
     return next(((started_at, failures) for started_at, failures in operations if failures), None)
 
 
@@ -156,22 +174,33 @@ def find_validation_failures(cloudformation: Any, stack: str, change_set: str = 
     """Return the failures of the most recent operation that CloudFormation rejected before changing anything.
 
     With ``change_set``, return only the failures of that change set. These failures do not appear in the stack's
-    events. A validation that only warns is not a failure.
+    events.
+    """
+    return _extract_validation_failures(_fetch_failed_events(cloudformation, stack, change_set), stack)
+
+
+def _fetch_failed_events(cloudformation: Any, stack: str, change_set: str = "") -> list[Mapping[str, Any]]:
+    """Return the events that CloudFormation reports as failed, newest first, or an empty list if it does not answer.
+
+    A validation that only warns is not a failure.
     """
     query = {"StackName": stack, "Filters": {"FailedEvents": True}}
     if change_set:
         query["ChangeSetName"] = change_set
 
     try:
-        operations = cloudformation.describe_events(**query).get("OperationEvents", [])
+        events = cloudformation.describe_events(**query).get("OperationEvents", [])
     except (BotoCoreError, ClientError):
         return []  # The user may lack permission for this call, and some regions do not support it.
 
-    refused = [
-        operation
-        for operation in operations
-        if operation.get("ValidationStatusReason") and operation.get("ValidationFailureMode") != "WARN"
-    ]
+    return [event for event in events if event.get("ValidationFailureMode") != "WARN"]
+
+
+def _extract_validation_failures(
+    failed_events: Iterable[Mapping[str, Any]], stack: str
+) -> list[StackFailure]:
+    """Return the failed validations of the newest operation that has any."""
+    refused = [event for event in failed_events if event.get("ValidationStatusReason")]
     return [
         StackFailure(
             refusal["Timestamp"],

@@ -36,7 +36,7 @@ SETUP_SECTION, FAILED_DELETION_SECTION = "Set up etcdctl", "Deletion fails"
 UPDATE_COMPLETE_OUTPUT = "etcd: UPDATE_COMPLETE"
 EXPECTED_OUTPUT = {
     "Runbook": "etcd is fine: 3 of 3 members are healthy.",
-    "Failed deployment": "Nothing has failed.",
+    "Failed deployment": "Nothing has failed",
     "Dead member": UPDATE_COMPLETE_OUTPUT,
     "Database full (NOSPACE)": "etcd is fine",
     "Defragment": "etcd-3",
