@@ -29,6 +29,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import (
 from etcd_resize_cli.cloud.ec2 import image_parameter
 from etcd_resize_cli.cloud.network import dns_records, security_groups
 from etcd_resize_cli.cloud.network.security_rules import RuleAudit
+from etcd_resize_cli.cloud.s3.snapshots import find_object_size
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.background import ReadPool
@@ -342,16 +343,12 @@ def get_artifact_location(definition: Mapping[str, Any]) -> tuple[str, str] | No
 
 
 def _is_object_missing(account: Account, bucket: str, key: str) -> bool:
-    """Return whether an object is known to be missing.
-
-    HeadObject would report it as forbidden to a user who may list only some folders of the bucket.
-    """
+    """Return whether an object is known to be missing."""
     try:
-        listing = account.client("s3").list_objects_v2(Bucket=bucket, Prefix=key, MaxKeys=1)
+        return find_object_size(account, bucket, key) is None
     except (BotoCoreError, ClientError) as error:
         denials.record_failure(CHECK_PURPOSE, error)
         return bool(NOT_FOUND_CODE_PATTERN.search(get_error_code(error)))
-    return key not in {entry["Key"] for entry in listing.get("Contents", ())}
 
 
 def _find_nested_stack_unless_deleted(account: Account, resource: StackResource) -> Stack | None:

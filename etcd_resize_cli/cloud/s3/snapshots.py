@@ -36,13 +36,22 @@ def list_snapshots(account: Account, stack: Stack) -> dict[str, str]:
     }
 
 
+def find_object_size(account: Account, bucket: str, key: str) -> int | None:
+    """Return the size of an object in bytes, or None if it is missing. That needs no permission to read it.
+
+    HeadObject would report a missing object as forbidden to a user who may list only some folders of the bucket.
+    """
+    # A key is listed before all longer keys that begin with it.
+    listing = account.client("s3").list_objects_v2(Bucket=bucket, Prefix=key, MaxKeys=1)
+    return next((int(entry["Size"]) for entry in listing.get("Contents", ()) if entry["Key"] == key), None)
+
+
 def is_in_bucket(account: Account, stack: Stack, uri: str) -> bool:
     """Return whether the stack's bucket is known to have this object. That needs no permission to read it."""
     bucket, key = parse_s3_uri(uri)
     with denials.skip_on_error("list the snapshots", CommandError):
         if bucket == stack.get_output("SnapshotsBucket"):
-            objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=key)
-            return any(entry["Key"] == key for entry in objects)
+            return find_object_size(account, bucket, key) is not None
     return False
 
 
@@ -50,8 +59,7 @@ def try_read_size(account: Account, uri: str) -> int | None:
     """Return the size of a snapshot in bytes, or None if it is unknown. That needs no permission to read it."""
     bucket, key = parse_s3_uri(uri)
     with denials.skip_on_error("compare the snapshot with the quota"):
-        objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=key)
-        return next((int(entry["Size"]) for entry in objects if entry["Key"] == key), None)
+        return find_object_size(account, bucket, key)
     return None
 
 
