@@ -126,5 +126,5 @@ def _list_client_secrets(account: Account, stack: Stack) -> list[str] | None:
     """Return the secrets in which clients' certificates were stored, or None if the registry cannot be read."""
     with denials.skip_on_error("name the clients' secrets", CommandError, Refused, Retryable):
         registry = open_state_store(account, stack).read_client_certificate_registry(stack.state_prefix)
-        return sorted({issued.secret for issued in registry.certificates if issued.secret})
+        return sorted(registry.secret_names)
     return None

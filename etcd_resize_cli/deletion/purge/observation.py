@@ -256,10 +256,8 @@ def _list_client_secrets(account: Account, bucket: str, prefixes: Collection[str
     secrets = set[str]()
     for prefix in prefixes:
         with denials.skip_on_error("list the clients' secrets", EtcdResizeError):
-            secrets.update(
-                issued.secret for issued in store.read_client_certificate_registry(prefix).certificates
-            )
-    return tuple(sorted(secrets - {""}))
+            secrets |= store.read_client_certificate_registry(prefix).secret_names
+    return tuple(sorted(secrets))
 
 
 def _read_key(account: Account, key_id: str) -> Key | None:

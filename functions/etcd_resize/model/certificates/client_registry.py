@@ -60,6 +60,11 @@ class ClientRegistry:
         return [by_name[name] for name in sorted(by_name) if name != SHARED_CLIENT_NAME]
 
     @property
+    def secret_names(self) -> set[str]:
+        """Return the secrets in Secrets Manager in which any of the certificates were stored."""
+        return {issued.secret for issued in self.certificates if issued.secret}
+
+    @property
     def revoked_serials(self) -> dict[str, float]:
         """Return a mapping from the serial number of each revoked certificate to its expiry time."""
         return {issued.serial: issued.expires for issued in self.certificates if issued.revoked}
