@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from datetime import UTC
 from typing import NamedTuple
 
@@ -13,6 +13,7 @@ from etcd_resize.model.aws.kms_keys import KEY_PARAMETERS
 from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.formats.text import format_command
+from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deletion.purge.facts import LeftoverBucket, PurgeObservation
 from etcd_resize_cli.deletion.purge.plan import PurgePlan, list_references
 from etcd_resize_cli.deletion.purge.removal import KEY_DELETION_DAYS
@@ -96,7 +97,8 @@ def describe_user_resources(
             yield f"{label}, which the bucket {kept_buckets[0]} may need"
         else:
             yield f"{label}, {resource.precondition}:" if resource.precondition else f"{label}:"
-            yield f"    {_format_aws_command(resource.removal, _get_region(resource.name) or region, profile)}"
+            options = GlobalOptions(region=_get_region(resource.name) or region, profile=profile)
+            yield f"    {format_command('aws', *resource.removal)} {options.format_target()}"
 
     if any(stack.is_ours for stack in observation.deleted_stacks):
         yield "No stack records the secrets in which you have stored the passwords of etcd's users. They stay, too."
@@ -156,7 +158,3 @@ def _get_region(name: str) -> str:
     """Return the region in an ARN, or an empty string for any other name."""
     match = re.match(r"arn:[^:]+:[^:]+:([^:]+):", name)
     return match[1] if match else ""
-
-
-def _format_aws_command(arguments: Sequence[str], region: str, profile: str) -> str:
-    return format_command("aws", *arguments, "--region", region, *(("--profile", profile) if profile else ()))
