@@ -9,14 +9,12 @@ from __future__ import annotations
 import re
 
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
-from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
+from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX, STACK_BUCKET_PATTERN
 
 CA_PARAMETER = "ExistingTlsBucketKey"
 """The cluster's parameter that names a private key on purpose."""
 FOLDER_PATTERN = re.compile(r"[\w.=+@-]+(/[\w.=+@-]+)*", re.ASCII)
 """The folders that prefix-role.yaml accepts in ``Buckets``."""
-STACK_BUCKET_PATTERN = re.compile(r".+-snapshots-[a-z0-9]+")
-"""The name that CloudFormation generates for a stack's bucket."""
 STACK_SNAPSHOTS_PATTERN = re.compile(rf"[^/]+/{SNAPSHOTS_PREFIX}.+")
 """The keys in a stack's bucket whose folder has only snapshots. ``pki/`` and ``client/`` are beside that folder."""
 COPY_FOLDER_PATTERN = re.compile(r"[0-9]{12}(/[^/]+(?P<stack>/[^/]+)?)?")

@@ -13,7 +13,7 @@ from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.recovery.deleted_stacks import DeletedStack, remove_confirmation
-from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
+from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX, STACK_BUCKET_PATTERN
 
 DELETED_STACK_PAGE = "docs/incidents/deleted-stack.md"
 
@@ -53,7 +53,8 @@ def is_snapshot_key(key: str) -> bool:
 
 def is_bucket_named_after_stack(bucket: str, stack_name: str) -> bool:
     """Return whether CloudFormation could have chosen this name for a stack's snapshot bucket, in any account."""
-    return re.fullmatch(rf"{re.escape(stack_name.lower())}-snapshots-[a-z0-9]+", bucket) is not None
+    match = STACK_BUCKET_PATTERN.fullmatch(bucket)
+    return match is not None and match["stack"] == stack_name.lower()
 
 
 def describe_leftover_snapshot(snapshot: str, last: DeletedStack) -> Problem:
