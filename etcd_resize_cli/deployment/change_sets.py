@@ -63,7 +63,7 @@ from etcd_resize_cli.deployment.retained_keys import describe_retained_resources
 from etcd_resize_cli.diagnosis.actions import build_protection_action, format_actions
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.errors import CommandError, UpdateError
-from etcd_resize_cli.stack_parameters import SECRET_PARAMETERS, StackParameters
+from etcd_resize_cli.stack_parameters import HIDDEN_VALUE, SECRET_PARAMETERS, StackParameters
 from etcd_resize_cli.terminal.interruptions import NOT_STARTED_NOTE, report_if_interrupted
 from etcd_resize_cli.terminal.output import print_to_stderr
 
@@ -349,7 +349,7 @@ class StackChanger:
 
         default_values = release_template.get_parameter_defaults()
         kept = [
-            f"{name} (value hidden)" if name in SECRET_PARAMETERS else f"{name}={value}"
+            f"{name} {HIDDEN_VALUE}" if name in SECRET_PARAMETERS else f"{name}={value}"
             for name, value in previous.items()
             if value != default_values.get(name)
         ]

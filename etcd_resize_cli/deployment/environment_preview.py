@@ -24,7 +24,7 @@ from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.deployment import hcl, release_template, replacement
 from etcd_resize_cli.deployment.messages import risks
 from etcd_resize_cli.deployment.messages.change_set_summary import NEW_MEMBER_ONLY_PARAMETERS
-from etcd_resize_cli.stack_parameters import SECRET_PARAMETERS
+from etcd_resize_cli.stack_parameters import HIDDEN_VALUE, SECRET_PARAMETERS
 
 INTERNAL_PARAMETERS = {AUTOMATIC_REPLACEMENT_PARAMETER, roles.PREFIX_PARAMETER, hcl.MANAGED_BY_PARAMETER}
 """The parameters that only the command or the stack sets."""
@@ -52,7 +52,7 @@ def describe_kept_parameters(stack: Stack, listed: Collection[str]) -> Iterator[
         ignored.add(roles.BOUNDARY_PARAMETER)
 
     kept = [
-        f"{name} (value hidden)"
+        f"{name} {HIDDEN_VALUE}"
         if name in SECRET_PARAMETERS
         else format_command(f"{name}={parameters[name]}")
         for name, default in release_template.get_parameter_defaults().items()

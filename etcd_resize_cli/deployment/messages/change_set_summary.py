@@ -15,7 +15,7 @@ from etcd_resize_cli.cloud.cloudformation.snapshot_keys import (
     predict_snapshot_key,
 )
 from etcd_resize_cli.deployment.messages import costs
-from etcd_resize_cli.stack_parameters import SECRET_PARAMETERS, StackParameters
+from etcd_resize_cli.stack_parameters import HIDDEN_VALUE, SECRET_PARAMETERS, StackParameters
 from etcd_resize_cli.terminal.formatting import format_size
 
 ResourceChange = Mapping[str, Any]
@@ -171,7 +171,7 @@ def find_replaced_member_numbers(
 def _format_value(parameters: StackParameters, name: str) -> str:
     """Return a parameter's value for the preview, unless it can hold a secret."""
     if parameters.get(name) and name in SECRET_PARAMETERS:
-        return "(value hidden)"
+        return HIDDEN_VALUE
     return parameters.get(name, "none") or "empty"
 
 
