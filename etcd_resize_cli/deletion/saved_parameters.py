@@ -7,12 +7,13 @@ from contextlib import suppress
 
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.planning.recovery.recreation import DELETED_STACK_PAGE
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deletion.saved_data import Recreation
 from etcd_resize_cli.deployment import release_template, saved_changes
-from etcd_resize_cli.deployment.earlier_stacks import DELETED_STACK_PAGE, is_snapshot_of_same_name
+from etcd_resize_cli.deployment.earlier_stacks import is_snapshot_of_same_name
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection

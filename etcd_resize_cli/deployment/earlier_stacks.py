@@ -22,7 +22,6 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.stack_parameters import StackParameters
 
-DELETED_STACK_PAGE = recreation.DELETED_STACK_PAGE
 MAX_EARLIER_STACKS = 5
 """The number of earlier stacks that are examined. A pipeline can leave hundreds of the same name."""
 _LOOKUP_PURPOSE = "find the snapshots of earlier stacks"
@@ -90,7 +89,7 @@ def describe_unrestored_data(account: Account, name: str, parameters: StackParam
         if not snapshot_names.is_same_or_copy(earlier.newest, restore_from):
             origin = "from another snapshot" if restore_from else "without data"
             yield f"Warning: the new cluster starts {origin}. {earlier.describe()}"
-            yield f"To get that cluster back, see etcd-resize help {DELETED_STACK_PAGE}"
+            yield f"To get that cluster back, see etcd-resize help {recreation.DELETED_STACK_PAGE}"
 
 
 def confirm_repeated_snapshot(account: Account, name: str, uri: str) -> str:
