@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 from etcd3 import etcdrpc
@@ -25,6 +27,20 @@ from etcd_resize.model.membership import (
 _EMPTY_USER_OPTIONS = b"\x1a\x00"
 """The serialized field ``options`` of AuthUserAddRequest, which etcd3 does not define. Without the field, etcd 3.4.0
 to 3.4.3 store no password, and panic when the user logs in."""
+_READ_CALLS = frozenset({"UserList", "UserGet", "RoleList", "RoleGet"})
+_MAX_CONCURRENT_READS = 32
+"""etcd sends each of these reads through Raft. Concurrent ones share a round trip and a sync of the disk."""
+
+
+def _call_auth_service(stub: Any, call: tuple[str, Mapping[str, Any]]) -> dict[str, Any]:
+    """Make one call to etcd's Auth service, and return the response in protobuf's JSON format."""
+    name, fields = call
+    request = getattr(etcdrpc, f"Auth{name.removeprefix('Auth')}Request")()
+    if name == "UserAdd":
+        request.MergeFromString(_EMPTY_USER_OPTIONS)
+
+    response = getattr(stub, name)(ParseDict(dict(fields), request), CHANGE_TIMEOUT_SECONDS)
+    return MessageToDict(response)
 
 
 class UserCalls(ClusterSession):
@@ -42,22 +58,19 @@ class UserCalls(ClusterSession):
         )
 
     def auth(self, calls: Sequence[tuple[str, Mapping[str, Any]]]) -> list[dict[str, Any]]:
-        """Make calls to etcd's Auth service in order, and return their responses.
+        """Make calls to etcd's Auth service, and return their responses. The calls run in order, unless all only read.
 
         A call looks like ``("UserAdd", {"name": "orders"})``. Requests and responses use protobuf's JSON format.
         The first error aborts the remaining calls. Raises Refused before any call if a password cannot be set safely.
         """
 
         def make_calls(voter: Connection) -> list[dict[str, Any]]:
-            stub = etcdrpc.AuthStub(voter.client.channel)
-            responses = []
-            for name, fields in calls:
-                request = getattr(etcdrpc, f"Auth{name.removeprefix('Auth')}Request")()
-                if name == "UserAdd":
-                    request.MergeFromString(_EMPTY_USER_OPTIONS)
-                response = getattr(stub, name)(ParseDict(dict(fields), request), CHANGE_TIMEOUT_SECONDS)
-                responses.append(MessageToDict(response))
-            return responses
+            make_call = partial(_call_auth_service, etcdrpc.AuthStub(voter.client.channel))
+            if any(name not in _READ_CALLS for name, _ in calls):
+                return [make_call(call) for call in calls]
+
+            with ThreadPoolExecutor(_MAX_CONCURRENT_READS) as pool:
+                return list(pool.map(make_call, calls))
 
         action = "read or change etcd's users"
         if any("password" in fields for _, fields in calls) and (voter := self._find_voter_for_passwords()):
