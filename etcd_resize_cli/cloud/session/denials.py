@@ -19,7 +19,7 @@ from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 from etcd_resize.aws import ACCESS_DENIED_CODES, is_outage_error, is_permanent_error
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, Forbidden
 from etcd_resize.model.aws.denials import sanitize_aws_message
-from etcd_resize_cli.cloud.session.permissions import describe_purpose, get_iam_action
+from etcd_resize_cli.cloud.session.permissions import describe_purpose, find_smallest_policy, get_iam_action
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual.topics import format_reading_hints
 from etcd_resize_cli.terminal.output import print_to_stderr
@@ -170,6 +170,23 @@ def format_denial(error: BaseException) -> str:
 
     return (
         f"cannot {denial.purpose} without the permission {denial.action}. {advice}\nAWS responded: {message}"
+    )
+
+
+def format_policy_hint(error: BaseException) -> str:
+    """Name the operators' policy that includes the permission whose denial has caused an error.
+
+    Return an empty string if the cause is no denial, or if none of the policies can help.
+    """
+    response = _get_response(error)
+    if not (denial := response.get(RESPONSE_KEY)):
+        return format_policy_hint(error.__cause__) if error.__cause__ else ""
+
+    policy = find_smallest_policy(denial.action, denial.purpose)
+    if not policy or SERVICE_CONTROL_POLICY_MESSAGE in response["Error"]["Message"]:
+        return ""
+    return (
+        f"The {policy} policy includes this permission. To print it, run etcd-resize role --policy {policy}"
     )
 
 
