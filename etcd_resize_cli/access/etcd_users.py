@@ -5,17 +5,18 @@ The maintenance function makes the changes in etcd.
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from etcd_resize.model.certificates.client_registry import SHARED_CLIENT_NAME
 from etcd_resize.model.formats.text import escape_text, format_command, format_name
 from etcd_resize.model.maintenance import maintenance_operations as operations
-from etcd_resize.planning.access.users import ROOT_ACCESS, get_reserved_user_names
+from etcd_resize.planning.access.users import ROOT_ACCESS, PrefixAccess, get_reserved_user_names
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.client_certificates import Application, format_disconnect_command
+from etcd_resize_cli.access.passwords import generate_password, is_password_of_user
 from etcd_resize_cli.access.secrets_manager import PASSWORD_KEY, Secret, SecretInUseError
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
@@ -51,11 +52,16 @@ class NewUser:
     """A user to add to etcd, and the place for its credentials."""
 
     name: str
-    prefix: str
-    is_root: bool
+    access: PrefixAccess | None
+    """The user's prefixes, or None for the role root."""
     has_certificate: bool
     folder: Path | None
     secret: str
+
+    @property
+    def is_root(self) -> bool:
+        """Return whether the user gets the role root."""
+        return self.access is None
 
 
 def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -> None:
@@ -64,19 +70,23 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
         raise CommandError("--folder is for the files of a certificate: add --certificate")
 
     name = user.name
-    password = secrets.token_hex(24)
+    password = generate_password(stack.id, name)
+    if isinstance(_build_add_request(user, password), operations.AddUserWithPrefixes):
+        _require_support_for_prefix_lists(account, stack)
+
     folder = bundles.DEFAULT_INSTALL_PATH
     if user.has_certificate:
         notes, folder = _add_user_with_certificate(account, stack, user, password)
+        is_in_bundle = True
     else:
-        notes = _add_user_without_certificate(account, stack, user, password)
+        notes, is_in_bundle = _add_user_without_certificate(account, stack, user, password)
 
     if user.secret:
         command = format_command(
             *("aws", "secretsmanager", "get-secret-value", "--secret-id", user.secret),
             *("--query", "SecretString", "--output", "text"),
         )
-        extraction = " | jq -r .password" if user.has_certificate else ""
+        extraction = " | jq -r .password" if is_in_bundle else ""
         hint = "The password is in the secret" if user.is_root else "Add the password to the settings below"
         notes.append(f"{hint}. This prints it: {command}{extraction}")
     print_to_stderr(*notes, sep="\n")
@@ -91,39 +101,77 @@ def add_user_and_print_settings(account: Account, stack: Stack, user: NewUser) -
     print_text(*settings, sep="\n")
 
 
-def _add_user_without_certificate(account: Account, stack: Stack, user: NewUser, password: str) -> list[str]:
-    """Create an etcd user, and return the notes to print.
+def _build_add_request(user: NewUser, password: str) -> operations.AddUser | operations.AddUserWithPrefixes:
+    """Build the request that adds a user. The previous release knows only ``AddUser``."""
+    if user.access is None:
+        return operations.AddUser(user.name, password, root="yes")
+    if len(user.access.writable) == 1 and not user.access.read_only:
+        return operations.AddUser(user.name, password, user.access.writable[0])
+    return operations.AddUserWithPrefixes(user.name, password, user.access.writable, user.access.read_only)
 
-    With ``--secret``, first store the password in Secrets Manager. That step is undone if the user cannot be
-    created.
+
+def _require_support_for_prefix_lists(account: Account, stack: Stack) -> None:
+    """Raise CommandError unless the stack's functions can grant several prefixes, and read-only ones."""
+    if not send_request(account, stack, operations.ListUsers()).get("AcceptsPrefixLists"):
+        raise CommandError(
+            "the stack's functions can grant only one --prefix, and no --read-prefix: update the stack with"
+            " etcd-resize deploy",
+            "outdated",
+            "etcd-resize deploy",
+        )
+
+
+def _has_user(account: Account, stack: Stack, name: str) -> bool:
+    return name in send_request(account, stack, operations.ListUsers())["Users"]
+
+
+def _is_password_of_removed_user(account: Account, stack: Stack, name: str, text: str) -> bool:
+    """Return whether a text is a password that was generated for this user of this stack, which etcd no longer has."""
+    return is_password_of_user(text, stack.id, name) and not _has_user(account, stack, name)
+
+
+def _add_user_without_certificate(
+    account: Account, stack: Stack, user: NewUser, password: str
+) -> tuple[list[str], bool]:
+    """Create an etcd user. Return the notes to print, and whether the password is stored with a certificate's files.
+
+    With ``--secret``, first store the password in Secrets Manager, so that it cannot be lost. That step is undone if
+    the user cannot be created.
     """
-    secret = Secret(account.client("secretsmanager"), user.secret) if user.secret else None
-    if secret:  # Store the password first, so that it cannot be lost.
-        _store_password(account, stack, user, secret, password)
+    if not user.secret:
+        return _create_etcd_user(account, stack, user, password), False
+
+    is_obsolete = partial(_is_password_of_removed_user, account, stack, user.name)
+    secret = Secret(account.client("secretsmanager"), user.secret, is_obsolete)
+    is_in_bundle = _store_password(account, stack, user, secret, password)
     try:
-        return _create_etcd_user(account, stack, user, password)
+        return _create_etcd_user(account, stack, user, password), is_in_bundle
     except CommandError:
-        if secret:
-            secret.undo_create_or_fill()
+        secret.undo_create_or_fill()
         raise
 
 
-def _store_password(account: Account, stack: Stack, user: NewUser, secret: Secret, password: str) -> None:
-    """Store a new user's password in an empty secret.
+def _store_password(account: Account, stack: Stack, user: NewUser, secret: Secret, password: str) -> bool:
+    """Store a new user's password in an empty secret, or in place of the password that it had before its removal.
 
-    If the user exists, as after a restore, do not advise emptying the secret, which may have its password.
+    Return whether the secret also has a certificate's files. If the user exists, as after a restore, do not advise
+    emptying the secret, which may have its password.
     """
     try:
         secret.create_or_fill(password)
     except SecretInUseError as error:
-        if user.name not in send_request(account, stack, operations.ListUsers())["Users"]:
-            raise
-        removal = format_command("etcd-resize", "user", "remove", user.name)
-        raise CommandError(
-            f"the user {user.name} exists, and keeps its password and its permissions. The secret {secret.name} has a"
-            " value, which may be that password, so leave it as it is. To replace the user, which cuts off its"
-            f" applications, first run {removal}"
-        ) from error
+        if _has_user(account, stack, user.name):
+            removal = format_command("etcd-resize", "user", "remove", user.name)
+            raise CommandError(
+                f"the user {user.name} exists, and keeps its password and its permissions. The secret {secret.name} has"
+                " a value, which may be that password, so leave it as it is. To replace the user, which cuts off its"
+                f" applications, first run {removal}"
+            ) from error
+
+        if secret.replace_obsolete_password_in_bundle(password):
+            return True
+        raise
+    return False
 
 
 def _add_user_with_certificate(
@@ -135,7 +183,8 @@ def _add_user_with_certificate(
     """
     application = Application(account, stack, user.name)
     application.dry_run_certificate_issuance("add")
-    store = application.choose_certificate_store(user.folder, user.secret)
+    is_obsolete = partial(_is_password_of_removed_user, account, stack, user.name)
+    store = application.choose_certificate_store(user.folder, user.secret, is_obsolete)
 
     with store.reserve(application.describe_private_key_conflict):
         # The store is checked first, so that the advised command can use it.
@@ -154,7 +203,7 @@ def _add_user_with_certificate(
 
 def _require_new_user(account: Account, stack: Stack, user: NewUser) -> None:
     """Raise CommandError if the user exists and lacks only its certificate, as after a restore into a new stack."""
-    if user.name not in send_request(account, stack, operations.ListUsers())["Users"]:
+    if not _has_user(account, stack, user.name):
         return
 
     command = ["etcd-resize", "client", "add", user.name]
@@ -171,15 +220,14 @@ def _require_new_user(account: Account, stack: Stack, user: NewUser) -> None:
 
 def _create_etcd_user(account: Account, stack: Stack, user: NewUser, password: str) -> list[str]:
     """Create the user in etcd, and return notes about its permissions."""
-    prefix, root = ("", "yes") if user.is_root else (user.prefix, "")
     note = (
         f"The user {format_name(user.name)} may have been added, but its settings have not been printed. If"
         " etcd-resize user list shows it as a new user, remove it, and add it again."
     )
     with report_if_interrupted(note):
-        response = send_request(account, stack, operations.AddUser(user.name, password, prefix, root))
+        response = send_request(account, stack, _build_add_request(user, password))
 
-    notes = [f"{user.name} can read and write {user.prefix or 'everything'}."]
+    notes = [f"{user.name} can {_describe_access(user.access)}."]
     if response["Others"]:
         notes.append(f"These users can read or write there, too: {escape_text(response['Others'])}.")
     if user.is_root:
@@ -187,6 +235,16 @@ def _create_etcd_user(account: Account, stack: Stack, user: NewUser, password: s
     if response["Authentication"] == "disabled":
         notes.append(AUTH_DISABLED_NOTICE)
     return notes
+
+
+def _describe_access(access: PrefixAccess | None) -> str:
+    """Return the words that follow "can" in a description of a user's permissions."""
+    if access is None:
+        return "read and write everything"
+
+    permissions = {"read and write": access.writable, "only read": access.read_only}
+    phrases = [f"{verb} {', '.join(prefixes)}" for verb, prefixes in permissions.items() if prefixes]
+    return ", and ".join(phrases)
 
 
 def remove_user(account: Account, stack: Stack, name: str) -> None:
@@ -265,7 +323,7 @@ def print_users(account: Account, stack: Stack) -> None:
     response = send_request(account, stack, operations.ListUsers())
     print_text(*formatting.format_table(list(response["Users"].items())), sep="\n")
     notes = [
-        _format_unreadable_prefixes_warning(response),
+        _format_unowned_prefixes_warning(response),
         AUTH_DISABLED_NOTICE if response["Authentication"] == "disabled" else "",
     ]
     print_to_stderr(*filter(None, notes), sep="\n")
@@ -289,13 +347,13 @@ def _warn_if_no_administrator(account: Account, stack: Stack, listing: operation
         print_to_stderr(NO_ADMINISTRATOR_WARNING)
 
 
-def _format_unreadable_prefixes_warning(response: operations.UserListing) -> str:
-    """Return a warning about prefixes that no user can read, or an empty string if there are none.
+def _format_unowned_prefixes_warning(response: operations.UserListing) -> str:
+    """Return a warning about prefixes that no user can write, or an empty string if there are none.
 
     Such a prefix may belong to an application for which a user has not been added yet.
     """
     prefixes = ", ".join(map(format_name, response["Unowned"]))
-    return f"No user can read the keys under {prefixes}." if prefixes else ""
+    return f"No user can write the keys under {prefixes}." if prefixes else ""
 
 
 def confirm_and_enable_or_disable_auth(
@@ -307,7 +365,7 @@ def confirm_and_enable_or_disable_auth(
         response = send_request(account, stack, operations.ListUsers())
         warnings = [
             *response.get("LockedOut", ()),
-            *filter(None, [_format_unreadable_prefixes_warning(response)]),
+            *filter(None, [_format_unowned_prefixes_warning(response)]),
             OLD_PATRONI_WARNING,
         ]
         print_text(*warnings, "After this, etcd refuses new requests of clients without a user.", sep="\n")
@@ -336,7 +394,7 @@ def confirm_and_enable_or_disable_auth(
 def _get_lockout_terms(listing: operations.UserListing) -> Terms:
     """Return who loses access once authentication is enabled, and which administrators can still undo that."""
     consequences = [
-        Consequence("leave no user that can read the keys under", prefix, format_name(prefix))
+        Consequence("leave no user that can write the keys under", prefix, format_name(prefix))
         for prefix in listing["Unowned"]
     ]
     consequences += [Consequence("lock out a client:", text) for text in listing.get("LockedOut", ())]

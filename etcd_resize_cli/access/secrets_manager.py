@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -55,9 +55,12 @@ class SecretVersion:
 class Secret:
     """A secret that one command writes to. It may exist without a value, because its user has chosen a KMS key."""
 
-    def __init__(self, manager: Any, name: str) -> None:
+    def __init__(self, manager: Any, name: str, is_obsolete: Callable[[str], bool] = lambda _: False) -> None:
+        """Wrap a secret. ``is_obsolete`` tells whether a text is a password that may be replaced."""
         self._manager = manager
         self.name = name
+        self._is_obsolete = is_obsolete
+        self._replaced_text = EMPTY_VALUE
         self._claim: SecretVersion | None = None
         self._was_created = False
 
@@ -75,10 +78,25 @@ class Secret:
             raise
         return SecretVersion(response["VersionId"], response.get("SecretString", ""))
 
-    def create_or_fill(self, text: str) -> SecretVersion:
-        """Create the secret with the value ``text``, or write that value to an existing empty secret.
+    def is_available(self, version: SecretVersion) -> bool:
+        """Return whether a version is empty, or has nothing but an obsolete password."""
+        return version.text == EMPTY_VALUE or self._is_obsolete(version.text)
 
-        Return the new version. Raise CommandError if the secret already has a value.
+    def replace_obsolete_password_in_bundle(self, password: str) -> bool:
+        """Replace an obsolete password that is stored with a certificate's files, and return whether there was one."""
+        current = self.read()
+        content = _parse_content(current)
+        if not self._is_obsolete(str(content.get(PASSWORD_KEY, ""))):
+            return False
+
+        self._claim = self.compare_and_swap(current, json.dumps({**content, PASSWORD_KEY: password}))
+        self._replaced_text = current.text
+        return True
+
+    def create_or_fill(self, text: str) -> SecretVersion:
+        """Create the secret with the value ``text``, or write that value to an available secret.
+
+        Return the new version. Raise CommandError if the secret has a value that must be kept.
         """
         first = SecretVersion(SecretVersion().next_id, text)
         try:
@@ -95,7 +113,7 @@ class Secret:
         return self._claim
 
     def undo_create_or_fill(self) -> None:
-        """Undo ``create_or_fill``: delete a secret that it created, or empty a secret that already existed.
+        """Undo this command's write: delete a secret that it created, or put back the earlier value.
 
         Do nothing if the value has changed since. Errors are ignored.
         """
@@ -104,7 +122,7 @@ class Secret:
         # The caller reports the error that led here.
         with suppress(BotoCoreError, ClientError, CommandError):
             if not self._was_created:
-                self.compare_and_swap(self._claim, EMPTY_VALUE)
+                self.compare_and_swap(self._claim, self._replaced_text)
             elif self.read() in {self._claim, SecretVersion()}:  # A read may not show the new secret yet.
                 self._manager.delete_secret(SecretId=self.name, ForceDeleteWithoutRecovery=True)
 
@@ -163,13 +181,15 @@ class Secret:
         )
 
     def _write_first_value(self, text: str, creation_error: ClientError) -> SecretVersion:
-        """Write ``text`` to an existing empty secret, and return the new version.
+        """Write ``text`` to an existing secret, and return the new version.
 
-        Raise CommandError if the secret has a value, and ``creation_error`` if the secret does not exist.
+        Raise CommandError if the secret is not available, and ``creation_error`` if the secret does not exist.
         """
         current = self.read()
-        if current.text != EMPTY_VALUE:
+        if not self.is_available(current):
             raise self.build_refusal(current, "exists, and has a value")
+
+        self._replaced_text = current.text
         try:
             return self.compare_and_swap(current, text)
         except ClientError as error:
@@ -206,11 +226,11 @@ class SecretBundle:
     def reserve(self, find_key_conflict: KeyCheck) -> Iterator[None]:
         """Reserve the secret for this client's files during the ``with`` block.
 
-        A missing or empty secret gets a placeholder value that names this client. The placeholder is removed if the
+        A missing or available secret gets a placeholder value that names this client. The placeholder is removed if the
         block raises an exception. Raise CommandError if the secret belongs to another client.
         """
         self._reserved = self._secret.read()
-        if self._reserved.text == EMPTY_VALUE:
+        if self._secret.is_available(self._reserved):
             self._reserved = self._secret.create_or_fill(
                 json.dumps({OWNER_KEY: self._owner, CLAIM_KEY: str(uuid.uuid4())})
             )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 
+from etcd_resize.planning.access.users import parse_prefix_access
 from etcd_resize_cli.access import etcd_users
 from etcd_resize_cli.cloud.cloudformation.stacks import get_project_stack
 from etcd_resize_cli.cloud.session.account import Account
@@ -16,8 +17,9 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         case "add":
             user = etcd_users.NewUser(
                 arguments.user,
-                prefix=arguments.prefix or "",
-                is_root=arguments.root,
+                access=None
+                if arguments.root
+                else parse_prefix_access(arguments.prefix, arguments.read_prefix),
                 has_certificate=arguments.certificate,
                 folder=arguments.folder,
                 secret=arguments.secret,

@@ -49,6 +49,7 @@ EXAMPLES = {
     },
     "user add": {
         "": "etcd-resize user add orders --prefix /service/orders/",
+        "Let it also read shared keys": "etcd-resize user add orders --prefix /service/orders/ --read-prefix /flags/",
         "Add an administrator": "etcd-resize user add admin --root",
     },
     "user list": {"": "etcd-resize user list"},

@@ -13,16 +13,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     action = add_action_argument_and_get_parser_factory(parser)
     add = action("add", "add a user, and print its settings for Patroni, or with --root only its login")
     add.add_argument("user", metavar="NAME", help="like orders")
-    keys = add.add_mutually_exclusive_group(required=True)
-    keys.add_argument("--prefix", help="the keys that it can read and write, like /service/orders/")
-    keys.add_argument(
+    add.add_argument(
+        "--prefix",
+        action="append",
+        default=[],
+        help="the keys that it can read and write, like /service/orders/; repeat the option for more",
+    )
+    add.add_argument(
+        "--read-prefix",
+        action="append",
+        default=[],
+        metavar="PREFIX",
+        help="the keys that it can only read and watch, like /flags/; repeat the option for more",
+    )
+    add.add_argument(
         "--root", action="store_true", help="give the user the role root, which has all permissions"
     )
     add.add_argument(
         "--certificate", action="store_true", help="also issue a certificate, as client add does"
     )
     add_credential_store_options(
-        add, "a new or empty secret in Secrets Manager for the password, and the certificate's files"
+        add, "a secret in Secrets Manager for the password, and the certificate's files"
     )
 
     action("list", "list the users, and what each can read and write")
@@ -33,3 +44,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("disable-auth", "disable authentication; the users are kept"),
     ):
         add_yes_option(action(name, description))
+
+
+def check_usage(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> None:
+    """Exit with a usage error unless a new user gets either prefixes or the role root."""
+    if arguments.action != "add":
+        return
+
+    has_prefixes = bool(arguments.prefix or arguments.read_prefix)
+    if arguments.root and has_prefixes:
+        parser.error("--root grants all keys, so it is not allowed with --prefix or --read-prefix")
+    if not arguments.root and not has_prefixes:
+        parser.error("one of the arguments --prefix --read-prefix --root is required")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -13,6 +15,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.planning.access.users import ROOT_ACCESS
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access.client_certificates import Application
+from etcd_resize_cli.access.passwords import generate_password
 from tests.support.account.clusters import add_maintenance_function
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.late_answers import confirm_late, read_late_refusal
@@ -139,6 +142,123 @@ def test_secret_that_may_have_the_password_of_a_restored_user_is_not_to_be_empti
     assert "put-secret-value" not in refusal
 
 
+class UserFunction:
+    """A maintenance function that knows only the names of the users."""
+
+    def __init__(self, account: FakeAccount, *, accepts_prefix_lists: bool = True) -> None:
+        self.names = set[str]()
+        self.changes: list[dict[str, Any]] = []
+        self.refusal = ""
+        self._features = {"AcceptsPrefixLists": True} if accepts_prefix_lists else {}
+        account.lambda_.functions["etcd-etcd-upkeep"] = self._invoke
+
+    def _invoke(self, event: dict[str, Any]) -> dict[str, Any]:
+        if event["action"] == "list-users":
+            users = dict.fromkeys(self.names, "/a/")
+            return {"Authentication": "disabled", "Users": users, "Unowned": [], **self._features}
+        if self.refusal:
+            return {"Refused": self.refusal}
+
+        self.changes.append(event)
+        self.names.add(event["user"])
+        return {"Authentication": "disabled", "Others": ""}
+
+
+@pytest.mark.usefixtures("manager")
+@pytest.mark.parametrize(
+    ("options", "prefixes", "note"),
+    [
+        ("--prefix /a/ --prefix /b/", {"prefixes": ["/a/", "/b/"]}, "can read and write /a/, /b/."),
+        ("--read-prefix /a/ --read-prefix /b/", {"read_prefixes": ["/a/", "/b/"]}, "can only read /a/, /b/."),
+        ("--prefix /a/ --prefix /a/", {"prefix": "/a/"}, "can read and write /a/."),
+        (
+            "--read-prefix /a/ --prefix /a/b/",
+            {"prefixes": ["/a/b/"], "read_prefixes": ["/a/"]},
+            "can read and write /a/b/, and only read /a/.",
+        ),
+    ],
+)
+def test_user_gets_all_prefixes(
+    account: FakeAccount, options: str, prefixes: dict[str, object], note: str
+) -> None:
+    function = UserFunction(account)
+
+    terminal = account.run(f"etcd-resize user add orders {options}")
+
+    assert {key: value for key, value in function.changes[0].items() if "prefix" in key} == prefixes
+    assert note in terminal.stderr
+
+
+@pytest.mark.parametrize("store", ["--secret db", "--secret db --certificate"])
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ("--prefix /a/ --prefix /b/", "update the stack"),
+        ("--read-prefix /a/", "update the stack"),
+        ("--prefix /a/ --read-prefix /a/b/", "cannot be read-only"),
+        ("--prefix ''", "the prefix is empty"),
+    ],
+)
+def test_prefixes_that_cannot_be_granted_are_refused_before_anything_is_created(
+    account: FakeAccount, manager: SecretsManagerService, options: str, reason: str, store: str
+) -> None:
+    function = UserFunction(account, accepts_prefix_lists=False)
+
+    terminal = account.run(f"etcd-resize user add orders {options} {store}")
+
+    assert terminal.exit_status != 0
+    assert reason in " ".join(terminal.stderr.split())
+    assert (function.changes, manager.secrets) == ([], {})
+
+
+ADD_COMMAND = "etcd-resize user add orders --prefix /orders/ --secret db"
+
+
+def test_secret_of_a_removed_user_gets_its_new_password(
+    account: FakeAccount, manager: SecretsManagerService
+) -> None:
+    function = UserFunction(account)
+    account.run(ADD_COMMAND).check_exit_status()
+    function.names.clear()
+
+    account.run(ADD_COMMAND).check_exit_status()
+
+    first, second = (change["password"] for change in function.changes)
+    assert manager.secrets["db"] == second != first
+
+
+@pytest.mark.parametrize("case", ["user exists", "other user", "other stack", "refused"])
+def test_secret_keeps_a_password_that_may_be_needed(
+    account: FakeAccount, manager: SecretsManagerService, case: str
+) -> None:
+    stack_id = "another" if case == "other stack" else account.cloudformation.find_stack("etcd").id
+    password = generate_password(stack_id, "billing" if case == "other user" else "orders")
+    manager.secrets["db"] = password
+    function = UserFunction(account)
+    function.names = {"orders"} if case == "user exists" else set()
+    function.refusal = "the prefix is taken" if case == "refused" else ""
+
+    assert account.run(ADD_COMMAND).exit_status == 1
+    assert (function.changes, manager.secrets) == ([], {"db": password})
+
+
+def test_removed_user_can_get_a_certificate_in_its_secret_and_keeps_it_afterwards() -> None:
+    account = SimulatedCluster(create_stack(1, Tls="on")).account
+    function = UserFunction(account)
+    contents = []
+
+    for options in ("", "--certificate", ""):
+        function.names.clear()
+        terminal = account.run(f"{ADD_COMMAND} {options}")
+        terminal.check_exit_status()
+        contents.append(account.secretsmanager.secrets["db"])
+
+    with_certificate, last = map(json.loads, contents[1:])
+    assert with_certificate["password"] == function.changes[1]["password"]
+    assert last == with_certificate | {"password": function.changes[2]["password"]}
+    assert "| jq -r .password" in terminal.stderr
+
+
 @pytest.mark.usefixtures("manager")
 @pytest.mark.parametrize("action", ["enable-auth --yes", "list", "remove former-admin"])
 @pytest.mark.parametrize(
@@ -175,7 +295,7 @@ LISTING = {
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"Unowned": ["/new/", "/old/"]}, "no user that can read the keys under /new/"),
+        ({"Unowned": ["/new/", "/old/"]}, "no user that can write the keys under /new/"),
         ({"LockedOut": ["Kubernetes has no user"]}, "Kubernetes has no user"),
         ({"Users": {"orders": "/orders/"}}, "that admin has the role root"),
     ],

@@ -86,7 +86,7 @@ class ManagedCluster:
             events.STACK_ID, tuple({**events.SETTINGS, "Tls": "on", **settings}.items())
         )
 
-    def run_maintenance(self, action: str, **event: str) -> dict[str, Any]:
+    def run_maintenance(self, action: str, **event: object) -> dict[str, Any]:
         return run_maintenance_action(
             ManagedStack(self.services, events.STATE_PREFIX), {"action": action, **event}, 60.0
         )
@@ -188,6 +188,7 @@ def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster)
     assert_gateway_gives_only_permitted_keys(cluster, {"Accept": "application/json"})
     assert_gateway_gives_only_permitted_keys(cluster, {})
     cluster.run_maintenance("add-user", user="admin", root="yes", password=PASSWORD)
+    assert_reader_can_get_and_watch_but_not_write(cluster)
     assert_open_watch_outlives_its_user(cluster)
     assert "authentication failed" in cluster.run_etcdctl("get", "/service/orders/leader", user="orders")
     assert "theirs" in cluster.run_etcdctl("get", "/service/orders2/leader", user="orders2")
@@ -215,6 +216,35 @@ def assert_gateway_gives_only_permitted_keys(cluster: ManagedCluster, accept: Ma
             with cluster.post_to_gateway(path, body, {**login, **accept}) as response:
                 first_message = response.readline().decode()
             assert re.search(REFUSAL_PATTERN, first_message), (path, login)
+
+
+def assert_reader_can_get_and_watch_but_not_write(cluster: ManagedCluster) -> None:
+    """Add a user with two writable and two read-only prefixes, check its permissions, and remove it again."""
+    prefixes = {"prefixes": ["/a/", "/b/"], "read_prefixes": ["/service/orders2/", "/service/forgotten/"]}
+    response = cluster.run_maintenance("add-user-with-prefixes", user="reader", password=PASSWORD, **prefixes)
+    assert response["Others"] == "orders2"
+
+    key = "/service/orders2/leader"
+    assert "theirs" in cluster.run_etcdctl("get", key, user="reader")
+    for own_key in ("/a/key", "/b/key"):
+        assert "OK" in cluster.run_etcdctl("put", own_key, "value", user="reader")
+    for arguments in (("put", key, "changed"), ("del", key), ("get", "/service/orders/leader")):
+        assert "permission denied" in cluster.run_etcdctl(*arguments, user="reader"), arguments
+
+    request = {"create_request": {"key": encode(key), "start_revision": 1}}
+    with closing(cluster.post_to_gateway("watch", request, cluster.log_in_to_gateway("reader"))) as watch:
+        assert not json.loads(watch.readline())["result"].get("canceled")
+        assert encode("theirs") in watch.readline().decode()
+
+    listing = cluster.run_maintenance("list-users")
+    assert (
+        listing["Users"]["reader"]
+        == "/a/, /b/, /service/forgotten/ (read-only), /service/orders2/ (read-only)"
+    )
+    assert "/service/forgotten/" in listing["Unowned"]
+
+    cluster.run_maintenance("remove-user", user="reader")
+    assert cluster.run_etcdctl("role", "list", user="admin").split() == ["orders", "orders2"]
 
 
 def assert_open_watch_outlives_its_user(cluster: ManagedCluster) -> None:
