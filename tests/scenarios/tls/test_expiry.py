@@ -18,6 +18,7 @@ from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.results import HealthCheck
+from etcd_resize.resources.settings import validation
 from etcd_resize_cli.diagnosis.findings import choose_next_command
 from etcd_resize_cli.diagnosis.ranking import diagnose_problems
 from etcd_resize_cli.errors import CommandError
@@ -124,6 +125,22 @@ def test_only_the_expiring_ca_is_named_and_its_advice_ends_the_warning(days: int
     assert is_alarm_firing(world)
     assert follow_warnings(world) == ["1,2", "2,1", "2"]
     assert not is_alarm_firing(world)
+
+
+def test_advice_for_a_stack_that_has_gone_back_leads_to_an_unused_number(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_stack_with_ca(create_ca(20))
+    with monkeypatch.context() as previous_release:
+        previous_release.setattr(validation, "check_requested_authorities", lambda *_: None)
+        for step in ("1,2", "2,1", "2", "2,1", "1,2", "1"):
+            world.resize(1, TlsAuthorities=step)
+
+    (warning,) = list_warnings(world)
+    assert "has had the authority 2 before, choose a number that it has never used" in warning.remedy
+
+    world.resize(1, TlsAuthorities="1,3")
+    assert follow_warnings(world) == ["3,1", "3"]
 
 
 @pytest.mark.parametrize(("day", "verb"), [(90, "expires"), (110, "expired")])
