@@ -131,6 +131,8 @@ class DesiredState:
     """Whether this event creates the stack's cluster from a snapshot."""
     user_data_hashes: Mapping[DesiredMember, str] = field(default_factory=dict)
     """The hash of the ``BaseUserData`` with which each member was launched. It is empty without a document."""
+    install_method: str = "archive"
+    """How new instances install etcd. A refusal names only releases that are known for this method."""
 
     @property
     def addresses(self) -> frozenset[str]:
@@ -217,7 +219,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
 
     if view is None:
         steps = (
-            _plan_refusal_if_new_instance_failed_or_incompatible(observed, new_members, ())
+            _plan_refusal_if_new_instance_failed_or_incompatible(target, observed, new_members, ())
             or _plan_refusal_if_new_user_data_failed(target, observed, new_members)
             or _plan_wait_if_new_instances_not_ready(target, observed, progress, new_members)
             or _plan_bootstrap(target, observed, progress)
@@ -231,7 +233,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
             or _plan_dns_change(target, view, progress, observed.publication)
             or (new_members and _find_join_blocker(target, view))
             or _plan_refusal_if_new_instance_failed_or_incompatible(
-                observed, new_members, [member.health.version for member in view.voters]
+                target, observed, new_members, [member.health.version for member in view.voters]
             )
             or _plan_refusal_if_new_user_data_failed(target, observed, new_members)
             or _plan_early_join_commands(target, view, observed, progress, new_members)
@@ -338,7 +340,10 @@ def _is_already_full(target: DesiredState, view: ClusterView) -> bool:
 
 
 def _plan_refusal_if_new_instance_failed_or_incompatible(
-    observed: ObservedState, new_members: Sequence[DesiredMember], voter_versions: Sequence[str]
+    target: DesiredState,
+    observed: ObservedState,
+    new_members: Sequence[DesiredMember],
+    voter_versions: Sequence[str],
 ) -> tuple[Step, ...]:
     """Return a ``Refuse`` step if a new instance has failed, or if its etcd is incompatible with the cluster.
 
@@ -358,7 +363,7 @@ def _plan_refusal_if_new_instance_failed_or_incompatible(
 
     for name, status in statuses:
         if error := releases.find_version_conflict_in_deployment(
-            status.version, voter_versions
+            status.version, voter_versions, target.install_method
         ) or v2_api.find_v2_crash_error(status.last_message):
             problems.append(f"{name} cannot join: {error.problem.text}")
             remedies.append(error.problem.remedy)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.releases import DEFAULT_VERSION, IMAGE_DIGESTS, choose_etcd_source
 from etcd_resize.model.specs import EtcdVersion
+from tests.support.fakes.stacks import stack
 from tests.support.fakes.stacks.stack import FakeStack
 
 MINOR_VERSION = DEFAULT_VERSION.rpartition(".")[0]
@@ -100,6 +103,20 @@ def test_refused_version_of_the_container_image_names_a_step_with_a_known_digest
 
     world.resize(1, EtcdVersion="3.6.17", Replace1="green")
     assert get_member_versions(world) == {"3.6.17"}
+
+
+@pytest.mark.parametrize(("dialect", "step"), [("cloud-init", "3.6.18"), ("ignition", "3.6.17")])
+def test_version_that_only_the_instance_reveals_is_refused_with_a_step_that_it_can_install(
+    dialect: str, step: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = FakeStack(settings={"Dialect": dialect})
+    world.resize(1, EtcdVersion=f"3.6.10#sha256={'c' * 64}")
+    monkeypatch.setattr(stack, "FakeMachine", partial(stack.FakeMachine, version="3.7.4"))
+
+    refused = world.deploy(1, EtcdVersion="distribution", Replace1="green")
+
+    assert "etcd-1 cannot join: etcd 3.7.4" in refused.reason
+    assert f"replace all members with {step} first" in refused.reason
 
 
 @pytest.mark.parametrize(("version", "is_untested"), [(NEWER, False), ("3.99.0", True), ("4.0.0", True)])
