@@ -86,7 +86,6 @@ Resources:
         PermissionsBoundary: !Ref PermissionsBoundary
         Domain: !Sub '${AWS::StackName}.internal' # The default would contain the nested stack's name.
         AutoCompactionRetention: 1h # Put the existing members' value here, or 0 if they keep the whole history.
-        RestartMembers: 'on'
         AlarmEmail: '' # Put the address for the alarms here, like on-call@example.com.
 
   Snapshots: # template.yaml uses this logical ID for a bucket, so CloudFormation refuses to update its stacks with this template.

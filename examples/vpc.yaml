@@ -64,7 +64,6 @@ Resources:
         ClientCidr: !Ref Range
         PermissionsBoundary: !Ref PermissionsBoundary
         Domain: !Sub '${AWS::StackName}.internal' # The default would contain the nested stack's name.
-        RestartMembers: 'on'
         AlarmEmail: '' # Put the address for the alarms here, like on-call@example.com.
 
   Snapshots: # template.yaml uses this logical ID for a bucket, so CloudFormation refuses to update its stacks with this template.

@@ -96,7 +96,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         playground.build()
         playground.package()
         before, after = World(playground, "before"), World(playground, "after")
-        deploy_baseline(before, Path(baseline), {"ClusterSize": str(HEALTHY_SIZE)})
+        # The restarts add reads to the health report, and are not on by default in every release.
+        deploy_baseline(before, Path(baseline), {"ClusterSize": str(HEALTHY_SIZE), "RestartMembers": "on"})
         after.resize(HEALTHY_SIZE, TimeoutSeconds="300")
         ratio = compare_on_healthy_clusters([(before, Path(baseline)), (after, tools.ROOT)], options.rounds)
         seconds = measure_with_hanging_members(after)

@@ -34,8 +34,6 @@ from etcd_resize_cli.samconfig.files import BUCKET_KEY, OVERRIDES_KEY, Environme
 
 STACK_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,51}")
 """The names of new stacks. Lambda allows 64 characters for a function's name, which is the stack's with a suffix."""
-RECOMMENDED_PARAMETERS = {"RestartMembers": "on"}
-"""The values for new stacks that cannot be the template's defaults, because those also apply to existing stacks."""
 CLIENT_SETTINGS = ("Tls", "VpcId", "ClientCidr", "ClientSecurityGroupId")
 """The parameters that decide which clients a new stack admits."""
 DEFAULT_ROLE_BUCKET_PATTERN = re.compile(uploads.format_upload_bucket_name(r"\d{12}", ".+", DEFAULT_PREFIX))
@@ -73,13 +71,11 @@ def choose_settings(
     tags: Mapping[str, str],
     echo: Callable[[str], None],
     *,
-    has_list: bool,
     client_settings: Mapping[str, str],
 ) -> ChosenSettings:
     """Return the settings of a stack's environment. Create the upload bucket of a custom prefix if it is missing.
 
     ``chosen`` holds the parameters that the user has set already. Their size and network replace the defaults.
-    ``has_list`` says whether the environment has ``parameter_overrides``, which then need no recommended value.
     ``client_settings`` is the result of ``read_client_settings``.
 
     An existing stack gets only ``ClusterSize``. sam keeps the values of the other parameters, whereas a stale value in
@@ -122,8 +118,6 @@ def choose_settings(
 
         defaults = {"ClusterSize": release_template.get_parameter_defaults()["ClusterSize"], **network}
         parameters = {**{key: chosen.get(key, value) for key, value in defaults.items()}, **role_parameters}
-        if not has_list:
-            parameters |= RECOMMENDED_PARAMETERS
         prefix = role_parameters.get(roles.PREFIX_PARAMETER, "")
 
     # sam delete removes files from a bucket that the environment names, even if other stacks need them. It removes

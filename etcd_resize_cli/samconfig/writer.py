@@ -84,7 +84,7 @@ def require_same_target(environment: Environment, target: Mapping[str, str]) -> 
                 )
 
 
-def has_setting(environment: Environment | None, key: str) -> bool:
+def _has_setting(environment: Environment | None, key: str) -> bool:
     """Return whether the environment has a setting, which is then kept even if it is empty."""
     return key in _merge_sections(environment)
 
@@ -216,7 +216,7 @@ def _require_missing_lists(file: Path, name: str, changes: Settings) -> None:
     """Raise CommandError if the changes would replace the parameters or the tags of an environment."""
     environment = read_environments(file).get(name) if file.exists() else None
     for key in (OVERRIDES_KEY, TAGS_KEY):
-        if key in changes and has_setting(environment, key):
+        if key in changes and _has_setting(environment, key):
             raise CommandError(
                 f"nothing was saved, because {file} has gained {key} since this command began: run it again"
             )

@@ -56,7 +56,6 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
         writer.require_same_target(environment, target)
 
     chosen = _read_chosen_parameters(environment, arguments.vpc)
-    has_list = writer.has_setting(environment, OVERRIDES_KEY)
     client_settings = (
         {} if arguments.save else sam_environment.read_client_settings(options, name, account.region)
     )
@@ -67,7 +66,6 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             chosen,
             dict(arguments.tag),
             print_to_stderr,
-            has_list=has_list,
             client_settings=client_settings,
         )
     except sam_environment.PrefixRequired as error:

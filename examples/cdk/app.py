@@ -26,7 +26,6 @@ cluster = EtcdCluster(
     vpc_subnets=aws_ec2.SubnetSelection(subnet_group_name="data"),
     clients=clients,
     parameters={
-        "RestartMembers": "on",
         "AlarmEmail": "",  # Put the address for the alarms here, like on-call@example.com.
     },
 )

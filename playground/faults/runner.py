@@ -133,7 +133,8 @@ class FaultRunner:
             created = FaultWorld(self.cloud, f"f{self._stacks_created}")
         version = {"EtcdVersion": self.cloud.format_etcd_version_parameter(fault.etcd)} if fault.etcd else {}
         if fault.size:
-            created.resize(fault.size, Tls=fault.tls, **version)
+            # The playground runs the health schedule, which would restart a member that a slow scenario keeps down.
+            created.resize(fault.size, Tls=fault.tls, RestartMembers="off", **version)
         return created
 
     def _run_fault_under_load(self, fault: Fault, world: FaultWorld) -> FaultResult:

@@ -286,7 +286,7 @@ UNCHECKED_ASSUMPTIONS = (
     "How long S3 takes to verify the saved data with a KMS key: restore 1 GB with the default key, and with off.",
     "The cost: check the bill after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes, and terminate an instance.",
-    "Whether the stack restarts a dead member within six minutes: set RestartMembers=on, and stop an instance.",
+    "Whether the stack restarts a dead member within six minutes: stop an instance.",
     "Whether an alarm reaches AlarmEmail: confirm the subscription, and send the test of the production checklist.",
 )
 

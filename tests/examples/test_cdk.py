@@ -60,10 +60,10 @@ def test_example_nests_the_release_with_a_fixed_domain(apps: Apps) -> None:
     assert parameters.keys() <= load_template(tools.ROOT / "template.yaml")["Parameters"].keys()
 
 
-def test_example_turns_the_restarts_on_and_has_a_place_for_the_email(apps: Apps) -> None:
+def test_example_has_a_place_for_the_email(apps: Apps) -> None:
     parameters = get_cluster_parameters(apps["example"])
 
-    assert (parameters["RestartMembers"], parameters["AlarmEmail"]) == ("on", "")
+    assert parameters["AlarmEmail"] == ""
 
 
 def test_app_in_typescript_compiles_and_synthesizes_the_same_stack(apps: Apps, tmp_path: Path) -> None:

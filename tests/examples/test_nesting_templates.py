@@ -10,16 +10,12 @@ from tests.support.checkout.doc_pages import read_code_samples
 from tests.support.checkout.templates import load_template
 
 
-def test_nested_clusters_restart_their_members_and_have_a_place_for_the_email() -> None:
+def test_nested_clusters_have_a_place_for_the_email() -> None:
     guide_template, _ = read_code_samples("docs/guides/nesting.md", "yaml")
     templates = [yaml.load(guide_template, TemplateLoader)]  # noqa: S506 - It is a safe loader.
     templates += [load_template(path) for path in (ROOT / "examples").glob("*.yaml")]
 
     properties = [template["Resources"]["Etcd"].get("Properties") for template in templates]
-    settings = {
-        (nested["Parameters"].get("RestartMembers"), nested["Parameters"].get("AlarmEmail"))
-        for nested in properties
-        if nested
-    }
+    addresses = {nested["Parameters"].get("AlarmEmail") for nested in properties if nested}
 
-    assert settings == {("on", "")}
+    assert addresses == {""}

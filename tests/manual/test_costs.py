@@ -40,9 +40,9 @@ def test_automatic_replacement_alarms_are_counted_only_if_enabled() -> None:
     def get_alarm_cost(**parameters: str) -> float:
         return dict(costs.estimate_costs(3, **parameters))["alarms, $0.10 each"]
 
-    assert get_alarm_cost(RestartMembers="on") == pytest.approx(get_alarm_cost() + model.ALARM_PRICE)
+    assert get_alarm_cost(RestartMembers="off") == pytest.approx(get_alarm_cost() - model.ALARM_PRICE)
     assert get_alarm_cost(HealAfterMinutes="10", RefreshDays="30") == pytest.approx(
-        get_alarm_cost() + 3 * model.ALARM_PRICE
+        get_alarm_cost() + 2 * model.ALARM_PRICE
     )
 
 

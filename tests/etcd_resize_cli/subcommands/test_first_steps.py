@@ -77,7 +77,6 @@ def test_each_step_names_the_next(account: FakeAccount, options: str, environmen
     selector = "" if environment == "default" else f" --config-env {environment}"
     assert deploy == f"sam build && sam deploy{selector}"
     assert read_environments(FILE)[environment].get_text("stack_name") == stack
-    assert read_parameters(environment)["RestartMembers"] == "on"
 
 
 def test_role_names_no_step_inside_a_command_substitution(
@@ -110,11 +109,18 @@ def test_save_names_the_chosen_network_and_the_way_to_the_alarms(account: FakeAc
     assert ("alarms" in again.output, "Warning" in again.output) == (False, False)
 
 
-def test_existing_list_is_kept_without_a_word_about_restarts(account: FakeAccount) -> None:
+@pytest.mark.parametrize("value", ["on", "off"])
+def test_restarts_are_left_to_the_template_unless_the_list_sets_them(
+    account: FakeAccount, value: str
+) -> None:
     account.run(SAVE)
-    FILE.write_text(edited := FILE.read_text().replace('    "RestartMembers=on",\n', ""))
-    assert "RestartMembers" not in account.run(SAVE).output + edited
-    assert FILE.read_text() == edited
+    assert "RestartMembers" not in read_parameters()
+
+    edited = FILE.read_text().replace('"ClusterSize=3",\n', f'"ClusterSize=3", "RestartMembers={value}",\n')
+    FILE.write_text(edited)
+    account.run(SAVE)
+
+    assert (FILE.read_text(), read_parameters()["RestartMembers"]) == (edited, value)
 
 
 def test_incomplete_list_must_be_completed_before_the_deployment(account: FakeAccount) -> None:
@@ -125,7 +131,7 @@ def test_incomplete_list_must_be_completed_before_the_deployment(account: FakeAc
     assert "will use this network" not in terminal.stdout
 
 
-def test_existing_stack_is_not_made_to_restart_members(account: FakeAccount) -> None:
+def test_existing_stack_gets_only_its_size(account: FakeAccount) -> None:
     add_cluster(account)
     assert "updates that stack to the clone's release" in account.run(SAVE).stdout
     assert [*read_parameters()] == ["ClusterSize"]
@@ -188,7 +194,7 @@ def test_command_printed_in_an_empty_folder_deploys_the_saved_environment(
     account.run(get_next_command(terminal)).check_exit_status()
 
     ((name, role, configured),) = deployments
-    assert (name, role, configured["RestartMembers"]) == (stack, "arn:role", "on")
+    assert (name, role, configured["ClusterSize"]) == (stack, "arn:role", "3")
 
 
 def test_template_of_another_application_is_not_taken_for_a_clone(

@@ -46,7 +46,7 @@ STACK = Stack(
     {},
     {"RoleARN": "arn:own-role", "Tags": format_tags(TAGS), "NotificationARNs": ["arn:topic"]},
 )
-NEW_PARAMETERS = ["ClusterSize=3", "VpcId=vpc-1", "PermissionsBoundary=arn:boundary", "RestartMembers=on"]
+NEW_PARAMETERS = ["ClusterSize=3", "VpcId=vpc-1", "PermissionsBoundary=arn:boundary"]
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -54,7 +54,7 @@ def test_one_restart_is_a_notice_for_more_than_a_day(watch: AlarmWatch) -> None:
     time = f"{datetime.fromtimestamp(watch.world.clock.now, UTC):%Y-%m-%d %H:%M} UTC"
 
     watch.skip(DAY_SECONDS + 1800)
-    for parameters in (RESTARTS, TEMPLATE_DEFAULTS):
+    for parameters in (RESTARTS, RESTARTS | {"RestartMembers": "off"}):
         status = run_status(watch, parameters)
         assert status.startswith("etcd is fine")
         assert f"etcd-2 was restarted automatically at {time}" in status

@@ -32,7 +32,8 @@ from tests.support.fakes.updates.schedules import invoke_health_function
 from tests.support.sweep.stack import SweptCluster, SweptStack
 from tests.support.sweep.worlds import situations
 
-RESTARTS = TEMPLATE_DEFAULTS | {"RestartMembers": "on"}
+RESTARTS = TEMPLATE_DEFAULTS
+NO_RESTARTS = TEMPLATE_DEFAULTS | {"RestartMembers": "off"}
 
 
 def run_health_checks(
@@ -94,15 +95,15 @@ def test_dead_member_returns_on_its_instance_after_the_grace_period(
     assert count_writes(world) == writes
 
 
-def test_by_default_a_stopped_member_stays_stopped() -> None:
+def test_stopped_member_stays_stopped_if_the_restarts_are_off() -> None:
     world = stop_member()
-    assert run_health_checks(world, 6, TEMPLATE_DEFAULTS)["healing"] == "off"
+    assert run_health_checks(world, 6, NO_RESTARTS)["healing"] == "off"
     assert world.instances.power_actions == []
 
 
 def test_heal_after_minutes_implies_the_restart() -> None:
     world = stop_member()
-    assert run_health_checks(world, 4, TEMPLATE_DEFAULTS | {"HealAfterMinutes": "60"})["state"] == "healthy"
+    assert run_health_checks(world, 4, NO_RESTARTS | {"HealAfterMinutes": "60"})["state"] == "healthy"
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
@@ -199,7 +200,7 @@ def silence_member_with_deleted_files(parameters: dict[str, str] = RESTARTS) -> 
     return situations.break_hosts(world, 2, is_firewalled=True)
 
 
-@pytest.mark.parametrize("parameters", [RESTARTS, TEMPLATE_DEFAULTS], ids=["restarts-on", "turned-on-later"])
+@pytest.mark.parametrize("parameters", [RESTARTS, NO_RESTARTS], ids=["restarts-on", "turned-on-later"])
 def test_deleted_files_from_before_an_outage_prevent_the_reboot(parameters: dict[str, str]) -> None:
     world = silence_member_with_deleted_files(parameters)
 
@@ -439,6 +440,7 @@ def stop_removed_member() -> SweptStack:
 
 STOPPED_ON_PURPOSE: dict[str, Callable[[], SweptStack]] = {
     "no quorum": situations.stop_majority,
+    "night schedule": lambda: situations.stop_instances(situations.create_healthy_stack(), 1, 2, 3),
     "finished restore": restore_beside_stopped_member,
     "finished repair": give_up_stopped_majority,
     "unfinished repair": lambda: situations.stop_old_members_during_bootstrap(has_started=True),

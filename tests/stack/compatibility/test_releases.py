@@ -153,6 +153,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         resources = list_instances_and_interfaces(world)
         updated = playground.deploy(stack_name, {"ClusterSize": "2"})
         assert updated.ok, updated.reason
+        assert playground.get_stack_parameters(stack_name)["RestartMembers"] == "off"  # sam keeps the value.
         assert list_instances_and_interfaces(world) == resources
         assert {"NetworkInterface", "GreenInterface"} < {path.partition("/")[2] for path in resources}
         assert (

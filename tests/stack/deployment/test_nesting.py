@@ -183,7 +183,7 @@ def test_parent_deploys_a_stack_that_has_its_own_role_once_it_passes_the_boundar
     assert f"nested in {STACK_NAME}" in " ".join(user.run(["! etcd-resize role --delete"]).split())
 
     boundary = user.playground.get_stack_parameters(nested)["PermissionsBoundary"]
-    user.edit("platform.yaml", "RestartMembers:", f"PermissionsBoundary: {boundary}\n        RestartMembers:")
+    user.edit("platform.yaml", "AlarmEmail:", f"PermissionsBoundary: {boundary}\n        AlarmEmail:")
     user.run(deploy, size=2)
 
     with user.expect_deletion():

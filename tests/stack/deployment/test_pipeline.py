@@ -67,8 +67,10 @@ def add_environments(desk: DocShell) -> None:
     (documented_sample,) = read_code_samples("docs/guides/deployment-tools.md", "toml")
     assert re.search(r"Next: etcd-resize .*deploy --config-env prod\n$", desk.run_verbatim(save_commands))
 
-    file, last_saved_line = desk.folder / "samconfig.toml", '    "RestartMembers=on",\n'
-    prod_lines = documented_sample.partition(last_saved_line)[2].removesuffix("]\n")
+    file = desk.folder / "samconfig.toml"
+    (documented_line,) = re.findall(r' +"PermissionsBoundary=.*\n', documented_sample)
+    last_saved_line = documented_line.replace("123456789012", "000000000000")
+    prod_lines = documented_sample.partition(documented_line)[2].removesuffix("]\n")
     staging_lines = '    "ClusterName=payments-staging",\n'
     start, middle, end = file.read_text(encoding="utf-8").split(last_saved_line)
     text = f"{start}{last_saved_line}{staging_lines}{middle}{last_saved_line}{prod_lines}{end}"

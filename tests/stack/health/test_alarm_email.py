@@ -49,7 +49,7 @@ def test_stopped_member_causes_an_email_and_is_restarted_unless_that_is_paused(
     stop_values = {"i-0123456789abcdef0": machine.instance, "sleep 30": "sleep 2"}
     assert "Nobody gets the alarms" in desk.run_commands(["etcd-resize status"])
 
-    desk.run_commands([set_email, *turn_on], {ADDRESS: "pages@example.com"})
+    desk.run_commands([set_email], {ADDRESS: "pages@example.com"})
     open_newest_link(playground, "pages@example.com")
     assert len(desk.run_commands(["etcd-resize status"]).split("\n\n")) == 2, (
         "only the headline and the table"

@@ -202,11 +202,6 @@ def install_expiring_certificate(night: OnCallSession) -> None:
     night.write_object("pki/function", night.read_object("pki/function") | certificate_fields)
 
 
-def enable_restarts(night: OnCallSession) -> None:
-    """Turn on the restarts, which adds their alarm. That alarm fires although the member is healthy again."""
-    night.world.resize(3, RestartMembers="on")
-
-
 def enable_healing_without_role(night: OnCallSession) -> None:
     """Enable healing, although it needs a service role and the stack has none."""
     night.world.resize(3, HealAfterMinutes="60")
@@ -258,10 +253,9 @@ OUTAGE_SCENARIOS: dict[Callable[[OnCallSession], None], tuple[str, list[str]]] =
     ),
     record_failed_snapshot_check: ("SnapshotCheck", ["etcd-resize snapshot --check"]),
     install_expiring_certificate: ("Certificate", ["etcd-resize repair"]),
-    do_nothing: ("UnhealthyMembers UnstableMembers Disk Dns", []),
+    do_nothing: ("UnhealthyMembers UnstableMembers Disk Dns AutomaticRestart", []),
     slow_down_leader_disk: ("", ["(etcd-resize repair; )?etcd-resize replace night-."]),
     fill_database: ("Quota Etcd", [f"etcd-resize replace --all QuotaBackendBytes={2 * QUOTA_BYTES}"]),
-    enable_restarts: ("AutomaticRestart", []),
     enable_healing_without_role: (
         "HealingOff",
         ["etcd-resize role --whole-account && etcd-resize deploy HealAfterMinutes=120"],

@@ -202,7 +202,7 @@ def test_member_that_has_split_off_stays_stopped_while_its_data_is_saved_by_hand
     """The stack must accept the pause in a split brain, and must not start the member again without it, either."""
     (pause,) = read_command_blocks("docs/incidents/manual-repair.md")["Pause the automatic restarts"]
     world = new_world(playground_containers, "saved")
-    world.resize(3, RestartMembers="on")
+    world.resize(3)
     desk, machine = DocShell(world, tmp_path), world.get_machine(1)
     run_on_machine(machine, RESTORE_ALONE.format(name=machine.name, address=machine.address))
     put_key_through(world, 1, b"k-lone")

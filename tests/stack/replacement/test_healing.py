@@ -15,10 +15,13 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Retryable
+from playground.client.account import CAPABILITIES
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
+from scripts.history import LATEST_RELEASE
 from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.releases import BuiltRelease, build_release, install_released_command
 from tests.support.stacks.permissions import Call, Role, read_aws_calls
 
 pytestmark = pytest.mark.stack
@@ -78,7 +81,7 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
 ) -> None:
     begin = time.time()
     world = new_world(playground, "heals")
-    world.resize(3, RestartMembers="on")
+    world.resize(3)
     assert fetch_health_report(world)["warnings"] == []
     restarting = {grant.action for grant in Role.from_stack(playground, "heals", "Health").allowed}
     assert "cloudformation:UpdateStack" not in restarting
@@ -235,3 +238,71 @@ def assert_compromised_function_is_denied(role: Role, instance: str) -> None:
         Call("iam:PassRole", f"arn:{partition}:iam::{account}:role/deployer", {}),
     ]
     assert [call for call in hostile if role.find_allowing_grants(call)] == []
+
+
+@pytest.fixture(scope="module")
+def release(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> BuiltRelease:
+    return build_release(LATEST_RELEASE, playground, tmp_path_factory.mktemp("release"))
+
+
+def update_stack_without_parameter(world: World, omitted: str) -> None:
+    """Update the stack like Terraform or a parent stack, which send no value for a parameter that they do not set."""
+    kept = [name for name in world.playground.get_stack_parameters(world.stack) if name != omitted]
+
+    world.playground.client("cloudformation").update_stack(
+        StackName=world.stack,
+        UsePreviousTemplate=True,
+        Capabilities=list(CAPABILITIES),
+        Parameters=[{"ParameterKey": name, "UsePreviousValue": True} for name in kept],
+    )
+
+    assert world.playground.wait_for_stack_operation(world.stack) == "UPDATE_COMPLETE"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("prefix", ["", "former"], ids=["whole account", "prefix"])
+def test_stack_of_the_last_release_gets_restarts_only_from_an_update_that_omits_the_parameter(
+    release: BuiltRelease,
+    new_world: Callable[[Playground, str], World],
+    request: pytest.FixtureRequest,
+    tmp_path: Path,
+    prefix: str,
+) -> None:
+    """The service role and its permissions boundary remain those of the last release."""
+    playground = release.playground
+    world = new_world(playground, f"{prefix or 'wide'}-restarts")
+    shell = DocShell(world, tmp_path / "shell")
+    released = install_released_command(release, tmp_path / "released")
+
+    role_command = f"{released} role --prefix {prefix}" if prefix else f"{released} role --whole-account"
+    shell.run_verbatim([role_command])
+    request.addfinalizer(lambda: shell.run_verbatim([f"{role_command} --delete"]))
+
+    # The last release's role with a prefix cannot tag a new KMS key, so the stack gets none.
+    settings = f"ClusterName={world.stack} ClusterSize=3 StabilizationSeconds=0 SnapshotKeyArn=off Tls=off"
+    shell.run_verbatim([f"{released} --stack {world.stack} deploy --yes {settings}"])
+    machines = world.fingerprint_machines()
+
+    shell.run_commands(["etcd-resize deploy --yes"])
+    assert fetch_health_report(world)["healing"] == "off"
+
+    update_stack_without_parameter(world, "RestartMembers")
+    assert "RoleARN" in (playground.describe_stack(world.stack) or {})
+    assert "Watch/AutomaticRestartAlarm" in playground.get_physical_ids(world.stack)
+    assert world.fingerprint_machines() == machines
+
+    begin = time.time()
+    stopped = world.get_machine(1)
+    playground.unprotect_instances(stopped.instance)
+    playground.client("ec2").stop_instances(InstanceIds=[stopped.instance])
+    wait_until(
+        lambda: "is restarted when" in fetch_health_report(world)["healing"],
+        "it is seen to be down",
+        interval=SLOW_POLL_INTERVAL_SECONDS,
+    )
+
+    backdate_outages(world, 2)
+    wait_for_call(world, "ec2:StartInstances", stopped.instance, begin)
+    world.wait_for_healthy_voters(3)
+
+    world.delete()
