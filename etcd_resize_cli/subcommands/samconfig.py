@@ -23,17 +23,7 @@ from etcd_resize_cli.samconfig import selection, writer
 from etcd_resize_cli.samconfig.files import BUCKET_KEY, OVERRIDES_KEY, Environment, read_environments
 from etcd_resize_cli.stack_parameters import StackParameters
 from etcd_resize_cli.subcommands.inputs import read_global_options
-from etcd_resize_cli.subcommands.options import add_tag_option, add_vpc_argument
 from etcd_resize_cli.terminal.output import print_text, print_to_stderr
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of ``etcd-resize samconfig``."""
-    add_vpc_argument(parser)
-    add_tag_option(parser)
-    parser.add_argument(
-        "--save", action="store_true", help="add the settings that the environment lacks to samconfig.toml"
-    )
 
 
 def run(account: Account, name: str, arguments: argparse.Namespace) -> int:

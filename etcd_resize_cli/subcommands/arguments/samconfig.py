@@ -1,5 +1,16 @@
-"""Provide the arguments of ``etcd-resize samconfig``."""
+"""Define the arguments of ``etcd-resize samconfig``."""
 
-from etcd_resize_cli.subcommands.samconfig import add_arguments
+from __future__ import annotations
 
-__all__ = ["add_arguments"]
+import argparse
+
+from etcd_resize_cli.subcommands.options import add_tag_option, add_vpc_argument
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the subcommand's arguments to its parser."""
+    add_vpc_argument(parser)
+    add_tag_option(parser)
+    parser.add_argument(
+        "--save", action="store_true", help="add the settings that the environment lacks to samconfig.toml"
+    )
