@@ -170,17 +170,17 @@ def test_pattern_of_a_list_applies_to_each_item() -> None:
 )
 def test_refusal_of_a_prefix_names_the_character(prefix: str, cause: str) -> None:
     with pytest.raises(Refused, match=re.escape(cause)) as refusal:
-        users.plan_add_user("orders", prefix, "password", [], [], [])
+        users.parse_prefix_access([prefix], [])
     assert str(refusal.value).endswith("like /service/orders/")
 
 
 @pytest.mark.parametrize("prefix", ["/bob's/", "/a*/", "{a}/", "orders/"])
 def test_unusual_prefix_is_accepted(prefix: str) -> None:
-    assert users.plan_add_user("orders", prefix, "password", [], [], [])[0]
+    assert users.parse_prefix_access([prefix], []).writable == (prefix,)
 
 
 def test_refusal_of_a_name_names_the_character() -> None:
     with pytest.raises(Refused, match="NO-BREAK SPACE"):
-        users.plan_add_user("orders\u00a0", "/a/", "password", [], [], [])
+        users.plan_add_user("orders\u00a0", None, "password", [], [], [])
     with pytest.raises(Refused, match="has the character '/'"):
         clients.check_new_client_name(ClientRegistry(), "a/b", ())
