@@ -47,14 +47,26 @@ def list_firing_alarms(account: Account, stack: Stack) -> dict[str, str]:
     return {short[0]: name for name in names if (short := re.search(r"\w+Alarm", name.removeprefix(prefix)))}
 
 
+def fetch_alarm_actions(account: Account, stack: Stack) -> dict[str, bool] | None:
+    """Return whether the actions of each of the stack's alarms are enabled, or None if that is unknown."""
+    query = {"AlarmNamePrefix": f"{stack.name}-Watch-"}
+    with denials.skip_on_error("check the alarms"):
+        alarms = list(paginate(account.client("cloudwatch"), "describe_alarms", "MetricAlarms", **query))
+        if all("ActionsEnabled" in alarm for alarm in alarms):
+            return {alarm["AlarmName"]: alarm["ActionsEnabled"] for alarm in alarms}
+    return None
+
+
+def fetch_schedules(account: Account, stack: Stack) -> dict[str, bool] | None:
+    """Return whether each EventBridge rule that begins with the stack's name is enabled, or None if that is unknown."""
+    with denials.skip_on_error("check the schedules"):
+        rules = paginate(account.client("events"), "list_rules", "Rules", NamePrefix=f"{stack.name}-")
+        return {rule["Name"]: rule["State"] != "DISABLED" for rule in rules}
+    return None
+
+
 def list_disabled_schedules(account: Account, stack: Stack) -> list[str]:
     """Return the disabled EventBridge rules of the stack's functions, or none if they cannot be listed."""
     own_rule_pattern = re.compile(rf"{re.escape(stack.name)}-(etcd-health$|Provider|Watch-)")
-    with denials.skip_on_error("check the schedules"):
-        rules = paginate(account.client("events"), "list_rules", "Rules", NamePrefix=f"{stack.name}-")
-        return [
-            rule["Name"]
-            for rule in rules
-            if own_rule_pattern.match(rule["Name"]) and rule["State"] == "DISABLED"
-        ]
-    return []
+    schedules = fetch_schedules(account, stack) or {}
+    return [name for name, is_enabled in schedules.items() if own_rule_pattern.match(name) and not is_enabled]

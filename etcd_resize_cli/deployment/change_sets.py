@@ -22,6 +22,7 @@ from etcd_resize.aws import (
 )
 from etcd_resize.errors import FAILED_DELETION_REMEDY
 from etcd_resize.model.aws.stack_status import Allows, StackStatus
+from etcd_resize.model.health.report import HealthReport
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.snapshot_keys import NO_KEY
 from etcd_resize_cli.cloud.cloudformation.stack_failures import find_validation_failures
@@ -669,15 +670,14 @@ class StackChanger:
         if setting_changes:
             self.echo("This was a dry run: the stack has not changed.")
 
-    def _fetch_absent_members(self, stack: Stack, requested: Mapping[str, str]) -> list[str]:
-        """Return the stack's members that etcd is known not to list, if an update changes any members."""
+    def _fetch_report_if_members_change(self, stack: Stack, requested: Mapping[str, str]) -> HealthReport:
+        """Return the health report if an update changes any members, and otherwise an empty one."""
         before = stack.parameters
         after = stack.parameters | requested
         is_resize = before.has_size and after.has_size and before.size != after.size
         if not (is_resize or risks.list_replaced_members(stack, requested)):
-            return []
-        report = fetch_report_or_empty(lambda: fetch_health_report(self.account, stack))
-        return report.list_affected_members("stray")
+            return HealthReport()
+        return fetch_report_or_empty(lambda: fetch_health_report(self.account, stack))
 
     def _print_preview_and_delete_change_set(
         self,
@@ -694,7 +694,9 @@ class StackChanger:
         A stack that was created only for this preview is deleted too, unless it has other change sets.
         """
         client = self.account.client("cloudformation")
-        get_absent_members = start_read(self._fetch_absent_members, stack, requested) if before else list
+        get_report = (
+            start_read(self._fetch_report_if_members_change, stack, requested) if before else HealthReport
+        )
         change_entries = paginate(client, "describe_change_set", "Changes", ChangeSetName=change_set)
         changes = [change["ResourceChange"] for change in change_entries]
         client.delete_change_set(ChangeSetName=change_set)
@@ -712,16 +714,20 @@ class StackChanger:
         )
         main_template = release_files.load_template()
         watch_template = release_files.load_template("watch.yaml")
-        absent = get_absent_members()
+        report = get_report()
+        absent = report.list_affected_members("stray")
 
         after = before | requested
         old_key = stack.snapshot_key if before else NO_KEY
         keys = old_key, change_set_summary.predict_key_after_changes(old_key, after, changes)
+        cost = change_set_summary.estimate_cost(
+            before, after, main_template, watch_template, keys, report.database_bytes
+        )
 
         for line in (
             *change_set_summary.summarize_changes(before, after, changes, absent, keys),
             *setting_changes,
-            change_set_summary.format_cost_estimate(before, after, main_template, watch_template, keys),
+            cost.text,
             f"This was a dry run: {unchanged}.",
         ):
             self.echo(line)

@@ -27,7 +27,7 @@ def is_range_open(
     vpc_range: str, audit: RuleAudit, parameters: StackParameters, report: HealthReport
 ) -> bool:
     """Return whether the security group is known to admit the whole range, and etcd to require no credentials."""
-    if not (vpc_range and any(map(IPv4Network(vpc_range).subnet_of, audit.client_ranges))):
+    if not (vpc_range and any(map(IPv4Network(vpc_range).subnet_of, audit.client_ranges or ()))):
         return False
     if report.accepts_anonymous_clients is not None:
         return report.accepts_anonymous_clients

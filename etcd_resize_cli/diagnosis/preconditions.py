@@ -52,7 +52,7 @@ def _find_stack_obstacles(action: Action, situation: Situation) -> Iterator[str]
     if situation.is_changing and not isinstance(action, Restart):
         yield "CloudFormation is changing the stack"
     # Without a cluster, a deployment creates the stack instead of updating it.
-    if _needs_update(action) and situation.status.has_cluster and not situation.status.allows(Allows.UPDATE):
+    if needs_update(action) and situation.status.has_cluster and not situation.status.allows(Allows.UPDATE):
         yield "the stack accepts no update"
     if is_deployment(action) and situation.deployment_obstacle:
         yield situation.deployment_obstacle
@@ -73,7 +73,7 @@ def is_deployment(action: Action) -> bool:
     return isinstance(action, Subcommand) and action.words[:1] == ("deploy",)
 
 
-def _needs_update(action: Action) -> bool:
+def needs_update(action: Action) -> bool:
     """Return whether the action updates the stack."""
     return isinstance(action, Replace | Subcommand) and not UPDATING_SUBCOMMANDS.isdisjoint(action.words[:1])
 

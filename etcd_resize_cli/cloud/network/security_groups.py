@@ -72,7 +72,8 @@ def audit_rules(
     member_group = physical_ids.get(MEMBER_GROUP, "")
     inbound = actual.get((member_group, "ingress"))
     admits_no_client = inbound is not None and not may_admit_clients([*required, *inbound], groups)
-    return RuleAudit(missing, member_group if admits_no_client else "", list_client_ranges(inbound or ()))
+    client_ranges = None if inbound is None else list_client_ranges(inbound)
+    return RuleAudit(missing, member_group if admits_no_client else "", client_ranges)
 
 
 def _fetch_rules(account: Account, groups: Collection[str]) -> dict[tuple[str, Direction], list[Rule]]:

@@ -51,8 +51,8 @@ class RuleAudit:
     """The required rules that the groups lack."""
     group_without_clients: str = ""
     """The ID of the members' group, if neither the template nor the user has given it a rule for clients."""
-    client_ranges: tuple[IPv4Network, ...] = ()
-    """The address ranges that the members' group is known to admit to etcd's client port."""
+    client_ranges: tuple[IPv4Network, ...] | None = None
+    """The address ranges that the members' group admits to etcd's client port, or None if they are unknown."""
 
 
 def list_client_ranges(inbound: Iterable[Rule]) -> tuple[IPv4Network, ...]:

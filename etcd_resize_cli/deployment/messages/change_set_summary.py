@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from etcd_resize.model.aws.kms_keys import SNAPSHOT_KEY_PARAMETER, describe_key_changes
@@ -99,16 +100,28 @@ def summarize_option_changes(before: Mapping[str, Any], request: Mapping[str, An
             yield f"{name}: {old.get(name, 'none')} → {new.get(name, 'none')}"
 
 
-def format_cost_estimate(
+@dataclass(frozen=True)
+class CostEstimate:
+    """The estimated monthly cost of a stack."""
+
+    dollars: float | None
+    """The cost after the change, or None if a price is not known."""
+    text: str
+    """A line with the cost before and after the change, and with what it leaves out."""
+
+
+def estimate_cost(
     before: Mapping[str, str],
     after: Mapping[str, str],
     main_template: Any,
     watch_template: Any,
     keys: tuple[EffectiveKey, EffectiveKey] | None = None,
-) -> str:
-    """Return a line with the estimated monthly cost before and after the change, and with what it leaves out.
+    database_bytes: int | None = None,
+) -> CostEstimate:
+    """Estimate the monthly cost before and after a change. If ``before`` is empty, there is only one estimate.
 
-    ``keys`` are the snapshots' keys before and after the change. By default, they follow from the parameters.
+    ``keys`` are the snapshots' keys before and after the change. By default, they follow from the parameters. Without
+    ``database_bytes``, the estimate assumes a database of 1 GB.
     """
     defaults = {
         name: str(default.get("Default", "")) for name, default in main_template["Parameters"].items()
@@ -120,7 +133,7 @@ def format_cost_estimate(
     stages = stages if before else stages[1:]
 
     # Both prices assume the same database, which must fit into both quotas.
-    database_bytes = min(GIB, *(values.quota_bytes or GIB for values in stages))
+    database_bytes = database_bytes or min(GIB, *(values.quota_bytes or GIB for values in stages))
     database_gb = database_bytes / GIB
     database = "1 GB" if database_bytes == GIB else format_size(database_bytes)
 
@@ -136,16 +149,18 @@ def format_cost_estimate(
 
     for values in stages:
         if costs.get_hourly_price(values.instance_type) is None:
-            return f"the price of {values.instance_type} is not known here"
+            return CostEstimate(None, f"the price of {values.instance_type} is not known here")
         rows = [
             *costs.estimate_member_and_snapshot_costs(values, database_gb),
             *costs.estimate_monitoring_costs(values, watch_template["Resources"]),
         ]
-        totals.append(f"${sum(dollars for _, dollars in rows):.0f}")
+        totals.append(sum(dollars for _, dollars in rows))
 
-    return (
-        f"estimated price of a month, without traffic: {' → '.join(totals)}, for a database of {database}"
-        f" at the prices of us-east-1.{omissions}"
+    prices = " → ".join(f"${total:.0f}" for total in totals)
+    return CostEstimate(
+        round(totals[-1], 2),
+        f"estimated price of a month, without traffic: {prices}, for a database of {database}"
+        f" at the prices of us-east-1.{omissions}",
     )
 
 

@@ -173,7 +173,7 @@ def check_alarm_topic(situation: Situation) -> Iterator[Finding]:
             yield Finding(
                 "alarm",
                 f"{effect}, because the topic {situation.parameters.alarm_topic_arn} {cause}",
-                f"{remedy}. Then send a test (docs/guides/production.md#checklist)",
+                f"{remedy}. Then send a test (docs/guides/production.md#what-only-you-can-do)",
                 severity=Severity.WARNING,
             )
 

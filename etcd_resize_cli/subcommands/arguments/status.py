@@ -22,6 +22,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         f" (default timeout: {DEFAULT_WAIT_SECONDS})",
     )
     parser.add_argument(
+        "--checklist", action="store_true", help="check whether the cluster is ready for production"
+    )
+    parser.add_argument(
         "--parameters", action="store_true", help="print the parameters that differ from their defaults"
     )
     parser.add_argument(

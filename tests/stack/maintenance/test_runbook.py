@@ -47,6 +47,7 @@ EXPECTED_OUTPUT = {
 """Text that the commands of each section must print."""
 SECTIONS_TESTED_ELSEWHERE = {
     "Checklist",
+    "What only you can do",
     "Raise the quota",
     "Get the alarms",
     "Get a new request",
@@ -269,7 +270,7 @@ def test_checklist_sends_a_test_message_to_the_alarm_topic(playground: Playgroun
     sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue_arn)
     assert topic not in desk.run_commands(["etcd-resize status"])
 
-    (send_test,) = read_sections()["Checklist"]
+    (send_test,) = read_sections()["What only you can do"]
     desk.run_commands(send_test)
     (message,) = sqs.receive_message(QueueUrl=queue, WaitTimeSeconds=10)["Messages"]
     assert "A test" in message["Body"]

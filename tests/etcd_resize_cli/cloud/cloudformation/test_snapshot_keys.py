@@ -62,7 +62,7 @@ def test_preview_describes_the_change_of_the_effective_key(
     assert [note in line for line in lines if "existing snapshots" in line] == [True] * bool(note)
 
     templates = release_files.load_template(), release_files.load_template("watch.yaml")
-    estimate = change_set_summary.format_cost_estimate(before, after, *templates, keys)
+    estimate = change_set_summary.estimate_cost(before, after, *templates, keys).text
     old_price, new_price = (int(word.strip("$,")) for word in estimate.split() if word.startswith("$"))
     assert new_price - old_price == price_change
 

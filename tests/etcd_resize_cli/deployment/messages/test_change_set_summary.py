@@ -10,7 +10,7 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment.messages.change_set_summary import (
     LAYER_TYPE,
     NEW_MEMBER_ONLY_PARAMETERS,
-    format_cost_estimate,
+    estimate_cost,
     summarize_changes,
 )
 from etcd_resize_cli.stack_parameters import StackParameters
@@ -147,7 +147,7 @@ def test_the_preview_and_the_template_agree_on_what_applies_to_new_members() -> 
 def estimate_change(**changes: str) -> tuple[str, list[float]]:
     """Return the preview's line about the price of a change, and the amounts in that line."""
     templates = release_files.load_template(), release_files.load_template("watch.yaml")
-    line = format_cost_estimate(CURRENT_PARAMETERS, CURRENT_PARAMETERS | changes, *templates)
+    line = estimate_cost(CURRENT_PARAMETERS, CURRENT_PARAMETERS | changes, *templates).text
     return line, [*map(float, re.findall(r"\$([0-9.]+)", line))]
 
 
