@@ -31,7 +31,14 @@ from etcd_resize.model.recovery.snapshots import SnapshotCheckResult
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.cloud.resource_inventory import Inventory
 
-JSON_COMMANDS = ("status", "status --parameters", "status --by-prefix", "list", "client list")
+JSON_COMMANDS = (
+    "status",
+    "status --checklist",
+    "status --parameters",
+    "status --by-prefix",
+    "list",
+    "client list",
+)
 """The commands that print a document if ``--json`` is added."""
 SAMPLE_VALUES = {str: "1", int: 1, float: 0.01, bool: True, Any: "1"}
 JSON_TYPE_NAMES = {

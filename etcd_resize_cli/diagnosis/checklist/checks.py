@@ -31,7 +31,7 @@ from etcd_resize_cli.diagnosis.actions import (
     parse_actions,
 )
 from etcd_resize_cli.diagnosis.checklist import snapshots
-from etcd_resize_cli.diagnosis.checklist.model import Checklist, Facts, Item, State
+from etcd_resize_cli.diagnosis.checklist.model import Checklist, Facts, Item, ItemState
 from etcd_resize_cli.diagnosis.checklist.remedies import (
     adapt_remedy,
     build_deployment,
@@ -60,21 +60,21 @@ def check_health(facts: Facts) -> Item:
     """Check that ``status`` finds no problem. Its warnings are only counted, because most have their own item."""
     situation = facts.situation
     if not situation.report.state:
-        return Item(State.UNKNOWN, "The health function has returned no report.", (STATUS,))
+        return Item(ItemState.UNKNOWN, "The health function has returned no report.", (STATUS,))
 
     verdict = judge_cluster(situation)
     if not verdict.is_healthy:
         return Item(
-            State.OPEN, "The cluster has a problem, so it may not survive another failure.", (STATUS,)
+            ItemState.OPEN, "The cluster has a problem, so it may not survive another failure.", (STATUS,)
         )
     if situation.is_changing:
         return Item(
-            State.UNKNOWN, "CloudFormation is changing the stack.", (Subcommand(("status", "--wait")),)
+            ItemState.UNKNOWN, "CloudFormation is changing the stack.", (Subcommand(("status", "--wait")),)
         )
     if verdict.warnings:
         warnings = format_count(len(verdict.warnings), "warning")
-        return Item(State.DONE, f"The cluster is healthy, but plain status shows {warnings}.")
-    return Item(State.DONE, "The cluster is healthy.")
+        return Item(ItemState.DONE, f"The cluster is healthy, but plain status shows {warnings}.")
+    return Item(ItemState.DONE, "The cluster is healthy.")
 
 
 def check_size(facts: Facts) -> Item:
@@ -82,7 +82,7 @@ def check_size(facts: Facts) -> Item:
     situation = facts.situation
     voters = _count_voters(facts)
     if not voters:
-        return Item(State.UNKNOWN, "etcd has not listed its members.")
+        return Item(ItemState.UNKNOWN, "etcd has not listed its members.")
 
     members = format_count(voters, "voting member")
     if voters < MIN_FAULT_TOLERANT_VOTERS:
@@ -91,15 +91,16 @@ def check_size(facts: Facts) -> Item:
         text = f"The cluster has {members}, which survive no more failures than {voters - 1}."
     else:
         return Item(
-            State.DONE, f"The cluster has {members}, and needs {voters - count_tolerated_failures(voters)}."
+            ItemState.DONE,
+            f"The cluster has {members}, and needs {voters - count_tolerated_failures(voters)}.",
         )
 
     # A resize is no remedy for a lost member, or in the middle of a migration.
     size = max(MIN_FAULT_TOLERANT_VOTERS, voters + 1)
     if voters != len(situation.stack_members) or size not in MEMBER_NUMBERS:
         remedy = "The voters are not exactly the stack's members. Give the whole cluster three or five."
-        return Item(State.OPEN, text, remedy=remedy, page="docs/guides/resizing.md")
-    return Item(State.OPEN, text, (Subcommand(("resize", str(size))),))
+        return Item(ItemState.OPEN, text, remedy=remedy, page="docs/guides/resizing.md")
+    return Item(ItemState.OPEN, text, (Subcommand(("resize", str(size))),))
 
 
 def _count_voters(facts: Facts) -> int:
@@ -111,16 +112,16 @@ def check_zones(facts: Facts) -> Item:
     situation = facts.situation
     zones = get_voter_zones(situation.report, situation.displayed_instances)
     if not (zones and all(zones)):
-        return Item(State.UNKNOWN, "The availability zone of a member is not known.")
+        return Item(ItemState.UNKNOWN, "The availability zone of a member is not known.")
     if not find_critical_zone(zones):
         return Item(
-            State.DONE, f"The members are in {len(set(zones))} zones, and survive the loss of any one."
+            ItemState.DONE, f"The members are in {len(set(zones))} zones, and survive the loss of any one."
         )
 
     risk = describe_critical_zone(zones)
-    item = Item(State.OPEN, f"{risk[0].upper()}{risk[1:]}.")
+    item = Item(ItemState.OPEN, f"{risk[0].upper()}{risk[1:]}.")
     size = check_size(facts)
-    if size.state == State.OPEN:
+    if size.state == ItemState.OPEN:
         return replace(size, text=item.text)
 
     moves = situation.layout_warning
@@ -136,8 +137,8 @@ def check_quota(facts: Facts) -> Item:
 
     shares = [member.quota_used for member in facts.situation.report.members]
     if not (shares and all(shares)):
-        return Item(State.UNKNOWN, "A member has not reported the size of its database, or its quota.")
-    return Item(State.DONE, f"The database uses {max(shares):.0%} of its quota.")
+        return Item(ItemState.UNKNOWN, "A member has not reported the size of its database, or its quota.")
+    return Item(ItemState.DONE, f"The database uses {max(shares):.0%} of its quota.")
 
 
 def check_memory(facts: Facts) -> Item:
@@ -152,15 +153,17 @@ def check_memory(facts: Facts) -> Item:
         text = f"A {small_types[0]} is only for development, because it runs out of memory or CPU credits under load."
         stack_type = situation.parameters.instance_type
         new_type = f"{stack_type.partition('.')[0]}.small" if _is_for_development(stack_type) else stack_type
-        return Item(State.OPEN, text, (Replace(parameters=(f"InstanceType={new_type}",)),), page=SIZING_PAGE)
+        return Item(
+            ItemState.OPEN, text, (Replace(parameters=(f"InstanceType={new_type}",)),), page=SIZING_PAGE
+        )
 
     sizes = [member.reported.db_in_use for member in members]
     if not (members and all(types) and all(sizes)):
-        return Item(State.UNKNOWN, "The size of a member's data, or its instance type, is not known.")
+        return Item(ItemState.UNKNOWN, "The size of a member's data, or its instance type, is not known.")
     if max(sizes) > min(map(_estimate_minimum_page_cache, types)):
-        return Item(State.UNKNOWN, f"The memory of {' and '.join(types)} is not known.", page=SIZING_PAGE)
+        return Item(ItemState.UNKNOWN, f"The memory of {' and '.join(types)} is not known.", page=SIZING_PAGE)
     return Item(
-        State.DONE, f"The {format_size(max(sizes))} of data fit into the memory of {' and '.join(types)}."
+        ItemState.DONE, f"The {format_size(max(sizes))} of data fit into the memory of {' and '.join(types)}."
     )
 
 
@@ -181,7 +184,7 @@ def check_alarms(facts: Facts) -> Item:
     parameters = situation.parameters
     if not parameters.sends_alarms:
         return Item(
-            State.OPEN,
+            ItemState.OPEN,
             "The alarms notify nobody, so a failure goes unnoticed.",
             (build_deployment("AlarmEmail=you@example.com"),),
             "Use your own address, and open the link that AWS sends to it.",
@@ -193,7 +196,7 @@ def check_alarms(facts: Facts) -> Item:
     if parameters.alarm_topic_arn:
         receivers.append(_check_own_topic(parameters.alarm_topic_arn, situation.alarm_topic))
     for receiver in receivers:
-        if receiver.state == State.OPEN:
+        if receiver.state == ItemState.OPEN:
             return receiver
 
     if muted := [name for name, is_enabled in (facts.alarm_actions or {}).items() if not is_enabled]:
@@ -201,31 +204,37 @@ def check_alarms(facts: Facts) -> Item:
             f"The actions of {format_count(len(muted), 'alarm')} are disabled, so a failure can go unnoticed."
         )
         return Item(
-            State.OPEN, text, (AwsCommand(("cloudwatch", "enable-alarm-actions", "--alarm-names", *muted)),)
+            ItemState.OPEN,
+            text,
+            (AwsCommand(("cloudwatch", "enable-alarm-actions", "--alarm-names", *muted)),),
         )
     if item := find_disabled_schedule(facts, HEALTH_SCHEDULE, "most alarms cannot fire"):
         return item
     if not facts.alarm_actions:
-        return Item(State.UNKNOWN, "CloudWatch has not said whether the actions of the alarms are enabled.")
+        return Item(
+            ItemState.UNKNOWN, "CloudWatch has not said whether the actions of the alarms are enabled."
+        )
 
-    return next((receiver for receiver in receivers if receiver.state == State.DONE), receivers[0])
+    return next((receiver for receiver in receivers if receiver.state == ItemState.DONE), receivers[0])
 
 
 def _check_email(address: str, topic: AlarmTopic) -> Item:
     renewal = build_deployment("AlarmEmail="), build_deployment(f"AlarmEmail={address}")
     if topic.exists is False:
         text = f"The stack's topic does not exist, so the alarms do not reach {address}."
-        return Item(State.OPEN, text, renewal, "Then open the link that AWS sends to that address.")
+        return Item(ItemState.OPEN, text, renewal, "Then open the link that AWS sends to that address.")
     if topic.has_confirmed_subscription is False:
         return Item(
-            State.OPEN,
+            ItemState.OPEN,
             f"The subscription of {address} is not confirmed, so the alarms do not reach it.",
             remedy="Open the link that AWS has sent to that address. If it has expired, get a new request.",
             page="docs/guides/monitoring.md#get-a-new-request",
         )
     if topic.has_confirmed_subscription is None:
-        return Item(State.UNKNOWN, f"SNS has not said whether the subscription of {address} is confirmed.")
-    return Item(State.DONE, f"The alarms go to {address}, whose subscription is confirmed.")
+        return Item(
+            ItemState.UNKNOWN, f"SNS has not said whether the subscription of {address} is confirmed."
+        )
+    return Item(ItemState.DONE, f"The alarms go to {address}, whose subscription is confirmed.")
 
 
 def _check_own_topic(arn: str, topic: AlarmTopic) -> Item:
@@ -235,11 +244,15 @@ def _check_own_topic(arn: str, topic: AlarmTopic) -> Item:
         (topic.has_confirmed_subscription is False, "has no confirmed subscription"),
     ):
         if applies:
-            return Item(State.OPEN, f"The topic {arn} {cause}, so it delivers no alarm.", page=OWN_TOPIC_PAGE)
+            return Item(
+                ItemState.OPEN, f"The topic {arn} {cause}, so it delivers no alarm.", page=OWN_TOPIC_PAGE
+            )
 
     if topic.has_confirmed_subscription is None:
-        return Item(State.UNKNOWN, f"SNS has not said whether the topic {arn} has a confirmed subscription.")
-    return Item(State.DONE, f"The alarms go to the topic {arn}, which has a confirmed subscription.")
+        return Item(
+            ItemState.UNKNOWN, f"SNS has not said whether the topic {arn} has a confirmed subscription."
+        )
+    return Item(ItemState.DONE, f"The alarms go to the topic {arn}, which has a confirmed subscription.")
 
 
 def check_termination_protection(facts: Facts) -> Item:
@@ -247,15 +260,15 @@ def check_termination_protection(facts: Facts) -> Item:
     root = facts.situation.root_name
     subject = f"The top-level stack {root}" if facts.is_nested else "The stack"
     if facts.is_protected is None:
-        return Item(State.UNKNOWN, f"{subject} could not be described.")
+        return Item(ItemState.UNKNOWN, f"{subject} could not be described.")
     if facts.is_protected:
-        return Item(State.DONE, f"{subject} has termination protection.")
+        return Item(ItemState.DONE, f"{subject} has termination protection.")
 
     cdk_note = (
         "If the CDK deploys that stack, also set its terminationProtection, or a deployment turns it off."
     )
     return Item(
-        State.OPEN,
+        ItemState.OPEN,
         f"{subject} has no termination protection, so one mistaken command can delete the cluster.",
         (build_protection_action(root, enabled=True),),
         cdk_note if facts.is_nested else "",
@@ -270,19 +283,21 @@ def check_clients(facts: Facts) -> Item:
         sources = " and ".join(filter(None, (parameters.client_cidr, parameters.client_security_group)))
         text = f"The stack admits clients with a certificate from {sources}. You can narrow that."
         return Item(
-            State.CHOICE, text if sources else "The stack's parameters admit no client.", page=CLIENTS_PAGE
+            ItemState.CHOICE,
+            text if sources else "The stack's parameters admit no client.",
+            page=CLIENTS_PAGE,
         )
 
     if situation.client_ranges is None or not situation.vpc_range:
-        return Item(State.UNKNOWN, "TLS is off, and EC2 has not said whether the whole VPC is admitted.")
+        return Item(ItemState.UNKNOWN, "TLS is off, and EC2 has not said whether the whole VPC is admitted.")
     if any(map(IPv4Network(situation.vpc_range).subnet_of, situation.client_ranges)):
         return Item(
-            State.OPEN,
+            ItemState.OPEN,
             f"TLS is off, so every host in {situation.vpc_range} can connect to etcd without a certificate.",
             remedy="Narrow ClientCidr and your own rules to the clients, or use ClientSecurityGroupId instead.",
             page=CLIENTS_PAGE,
         )
-    return Item(State.DONE, "TLS is off, but the security group does not admit the whole VPC.")
+    return Item(ItemState.DONE, "TLS is off, but the security group does not admit the whole VPC.")
 
 
 def check_restarts(facts: Facts) -> Item:
@@ -290,7 +305,7 @@ def check_restarts(facts: Facts) -> Item:
     risk = "a dead member stays down until you restart it"
     if not facts.situation.parameters.restarts_members:
         return Item(
-            State.OPEN, f"RestartMembers is off, so {risk}.", (build_deployment("RestartMembers=on"),)
+            ItemState.OPEN, f"RestartMembers is off, so {risk}.", (build_deployment("RestartMembers=on"),)
         )
     if item := find_disabled_schedule(facts, HEALTH_SCHEDULE, risk):
         return item
@@ -300,15 +315,15 @@ def check_restarts(facts: Facts) -> Item:
         return replace(check_size(facts), text=f"Automatic restarts need three members, so {risk}.")
     if not voters or facts.schedules is None:
         return Item(
-            State.UNKNOWN, "RestartMembers is on, but the members or the schedules could not be listed."
+            ItemState.UNKNOWN, "RestartMembers is on, but the members or the schedules could not be listed."
         )
-    return Item(State.DONE, "The stack restarts a dead member.")
+    return Item(ItemState.DONE, "The stack restarts a dead member.")
 
 
 def describe_authentication(_facts: Facts) -> Item:
     """Describe the choice of etcd's authentication, which is not looked up."""
     text = "If several applications share the cluster, enable authentication to limit each to its own keys."
-    return Item(State.CHOICE, text, page="docs/guides/etcd-auth.md")
+    return Item(ItemState.CHOICE, text, page="docs/guides/etcd-auth.md")
 
 
 def describe_replacement(facts: Facts) -> Item:
@@ -316,11 +331,12 @@ def describe_replacement(facts: Facts) -> Item:
     parameters = facts.situation.parameters
     if parameters.heals_members:
         return Item(
-            State.CHOICE, f"The stack replaces a dead member after {parameters['HealAfterMinutes']} minutes."
+            ItemState.CHOICE,
+            f"The stack replaces a dead member after {parameters['HealAfterMinutes']} minutes.",
         )
 
     text = "You replace dead members yourself. With HealAfterMinutes, the stack does that."
-    return Item(State.CHOICE, text, page="docs/guides/replacing.md#replace-dead-members-automatically")
+    return Item(ItemState.CHOICE, text, page="docs/guides/replacing.md#replace-dead-members-automatically")
 
 
 def describe_patching(facts: Facts) -> Item:
@@ -330,10 +346,10 @@ def describe_patching(facts: Facts) -> Item:
         text = (
             f"The stack replaces the members if their image is older than {parameters['RefreshDays']} days."
         )
-        return Item(State.CHOICE, text)
+        return Item(ItemState.CHOICE, text)
 
     text = "You patch the operating system yourself. With RefreshDays, the stack does that."
-    return Item(State.CHOICE, text, page="docs/guides/replacing.md#patch-the-operating-system")
+    return Item(ItemState.CHOICE, text, page="docs/guides/replacing.md#patch-the-operating-system")
 
 
 CHECKS: Mapping[str, Callable[[Facts], Item]] = {

@@ -39,7 +39,7 @@ class Facts:
         return from_dict(SnapshotCheckResult, result) if result else None
 
 
-class State(StrEnum):
+class ItemState(StrEnum):
     """The state of an item. The values are a part of the JSON output."""
 
     DONE = auto()
@@ -53,7 +53,7 @@ class State(StrEnum):
 class Item:
     """The result of one check. Its texts are complete sentences."""
 
-    state: State
+    state: ItemState
     text: str
     """What was observed. For an open item, it also says what the user risks."""
     actions: tuple[Action, ...] = ()
@@ -70,4 +70,4 @@ Checklist = Mapping[str, Item]
 
 def is_ready(checklist: Checklist) -> bool:
     """Return whether no item is open or unknown."""
-    return all(item.state in {State.DONE, State.CHOICE} for item in checklist.values())
+    return all(item.state in {ItemState.DONE, ItemState.CHOICE} for item in checklist.values())

@@ -8,7 +8,7 @@ from typing import Any
 
 from etcd_resize.model.formats.text import escape_text
 from etcd_resize_cli.diagnosis.actions import format_actions
-from etcd_resize_cli.diagnosis.checklist.model import Checklist, Facts, Item, State, is_ready
+from etcd_resize_cli.diagnosis.checklist.model import Checklist, Facts, Item, ItemState, is_ready
 from etcd_resize_cli.terminal.formatting import format_count
 from etcd_resize_cli.terminal.screen import wrap_text
 
@@ -45,14 +45,14 @@ def _format_headline(stack: str, checklist: Checklist) -> str:
     if is_ready(checklist):
         return f"{stack} passes the checklist for production."
 
-    states = (state for state in (State.OPEN, State.UNKNOWN) if counts[state])
+    states = (state for state in (ItemState.OPEN, ItemState.UNKNOWN) if counts[state])
     summary = " and ".join(format_count(counts[state], f"{state} item") for state in states)
     return f"{stack} does not pass the checklist for production: it has {summary}."
 
 
 def _format_item(name: str, item: Item, options: str, width: int | None) -> Iterator[str]:
     """Yield an item's line, and below it the remedy and the commands, which each have a line of their own."""
-    label = item.state.upper() if item.state == State.OPEN else item.state
+    label = item.state.upper() if item.state == ItemState.OPEN else item.state
     paragraph = wrap_text(f"{INDENTATION}{name}: {escape_text(item.text)}", width)
     yield label.ljust(len(INDENTATION)) + paragraph.removeprefix(INDENTATION)
 

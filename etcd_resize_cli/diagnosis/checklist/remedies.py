@@ -9,7 +9,7 @@ import re
 from dataclasses import replace
 
 from etcd_resize_cli.diagnosis.actions import STATUS, Action, AwsCommand, Replace, Subcommand
-from etcd_resize_cli.diagnosis.checklist.model import Facts, Item, State
+from etcd_resize_cli.diagnosis.checklist.model import Facts, Item, ItemState
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.diagnosis.preconditions import find_obstacle, is_deployment, needs_update
 from etcd_resize_cli.diagnosis.template_replacement import EDITED_TEMPLATE_PAGE
@@ -28,7 +28,7 @@ def convert_finding(finding: Finding, page: str) -> Item:
     """Convert a finding of ``status`` to an open item."""
     actions = () if finding.obstacle else finding.actions
     remedy = f"This has to wait: {finding.obstacle}" if finding.obstacle else finding.remedy
-    return Item(State.OPEN, _format_sentence(finding.text), actions, _format_sentence(remedy), page)
+    return Item(ItemState.OPEN, _format_sentence(finding.text), actions, _format_sentence(remedy), page)
 
 
 def _format_sentence(text: str) -> str:
@@ -44,13 +44,13 @@ def find_disabled_schedule(facts: Facts, schedule: str, risk: str) -> Item | Non
     for name, is_enabled in (facts.schedules or {}).items():
         if pattern.match(name) and not is_enabled:
             action = AwsCommand(("events", "enable-rule", "--name", name))
-            return Item(State.OPEN, f"The schedule {name} is disabled, so {risk}.", (action,))
+            return Item(ItemState.OPEN, f"The schedule {name} is disabled, so {risk}.", (action,))
     return None
 
 
 def adapt_remedy(item: Item, facts: Facts) -> Item:
     """Return the item without its commands if another tool would undo them, or if they would be refused now."""
-    if item.state != State.OPEN or item.actions == (STATUS,):
+    if item.state != ItemState.OPEN or item.actions == (STATUS,):
         return item
 
     if owner := _find_owner_of_parameters(item, facts):

@@ -11,7 +11,7 @@ from etcd_resize.model.aws.copy_keys import COPIES_HELP
 from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance.jobs import Job
 from etcd_resize_cli.diagnosis.actions import SNAPSHOT, Subcommand, parse_actions
-from etcd_resize_cli.diagnosis.checklist.model import Facts, Item, State
+from etcd_resize_cli.diagnosis.checklist.model import Facts, Item, ItemState
 from etcd_resize_cli.diagnosis.checklist.remedies import (
     build_deployment,
     convert_finding,
@@ -48,11 +48,11 @@ def _find_broken_schedule(facts: Facts) -> Item | None:
 
     if _are_snapshots_off(parameters):
         return Item(
-            State.OPEN, f"Scheduled snapshots are off, so {risk}.", (build_deployment(HOURLY_SNAPSHOTS),)
+            ItemState.OPEN, f"Scheduled snapshots are off, so {risk}.", (build_deployment(HOURLY_SNAPSHOTS),)
         )
     if parameters.lacks_snapshot_age_limit:
         return Item(
-            State.OPEN,
+            ItemState.OPEN,
             "SnapshotRate is a cron schedule without a maximum age, so no alarm fires if the snapshots stop.",
             remedy="Set SnapshotMaxAgeHours to twice the schedule's longest interval.",
             page=SCHEDULE_PAGE,
@@ -66,16 +66,18 @@ def _check_snapshot_age(facts: Facts) -> Item:
     parameters = facts.situation.parameters
     report = facts.situation.report
     if report.snapshot_used is None:
-        return Item(State.UNKNOWN, "The age of the newest snapshot is not known.")
+        return Item(ItemState.UNKNOWN, "The age of the newest snapshot is not known.")
     if report.snapshot_age is None:
-        return Item(State.OPEN, "There is no snapshot yet, so the data cannot be restored.", (SNAPSHOT,))
+        return Item(ItemState.OPEN, "There is no snapshot yet, so the data cannot be restored.", (SNAPSHOT,))
 
     age = f"The newest snapshot is {format_age(report.snapshot_age)} old"
     if report.snapshot_used > 1:
-        return Item(State.OPEN, f"{age}, so a restore loses more writes than planned.", (SNAPSHOT,))
+        return Item(ItemState.OPEN, f"{age}, so a restore loses more writes than planned.", (SNAPSHOT,))
     if facts.schedules is None:
-        return Item(State.UNKNOWN, f"{age}, but EventBridge has not said whether the schedule is enabled.")
-    return Item(State.DONE, f"{age}, and the schedule is {parameters.snapshot_rate}.")
+        return Item(
+            ItemState.UNKNOWN, f"{age}, but EventBridge has not said whether the schedule is enabled."
+        )
+    return Item(ItemState.DONE, f"{age}, and the schedule is {parameters.snapshot_rate}.")
 
 
 def check_verification(facts: Facts) -> Item:
@@ -90,37 +92,39 @@ def _find_disabled_check(facts: Facts) -> Item | None:
 
     if parameters.snapshot_check == "off":
         return Item(
-            State.OPEN, f"SnapshotCheck is off, so {UNCHECKED_RISK}.", (build_deployment("SnapshotCheck=on"),)
+            ItemState.OPEN,
+            f"SnapshotCheck is off, so {UNCHECKED_RISK}.",
+            (build_deployment("SnapshotCheck=on"),),
         )
     if _are_snapshots_off(parameters) and Job.SNAPSHOT_CHECK not in report.scheduled_jobs:
         text = f"Without scheduled snapshots, there is no daily check, so {UNCHECKED_RISK}."
-        return Item(State.OPEN, text, (build_deployment(HOURLY_SNAPSHOTS),))
+        return Item(ItemState.OPEN, text, (build_deployment(HOURLY_SNAPSHOTS),))
     return find_disabled_schedule(facts, CHECK_SCHEDULE, UNCHECKED_RISK)
 
 
 def _check_age_of_last_check(facts: Facts) -> Item:
     if _is_unknown(Topic.SNAPSHOT_CHECK, facts.situation.report):
-        return Item(State.UNKNOWN, "The result of the last check is not known.")
+        return Item(ItemState.UNKNOWN, "The result of the last check is not known.")
 
     result = facts.last_check
     if not (result and result.snapshot):
         return Item(
-            State.OPEN, f"No check of a snapshot is recorded, so {UNCHECKED_RISK}.", (CHECK_SNAPSHOT,)
+            ItemState.OPEN, f"No check of a snapshot is recorded, so {UNCHECKED_RISK}.", (CHECK_SNAPSHOT,)
         )
 
     proof = f"{result.snapshot} was verified at {_format_time(result.finished_at)}"
     age = facts.now - result.finished_at
     if age > MAX_CHECK_AGE_HOURS * 3600:
         return Item(
-            State.OPEN,
+            ItemState.OPEN,
             f"{proof}, but none in the {format_age(age)} since, so {UNCHECKED_RISK}.",
             (CHECK_SNAPSHOT,),
         )
     if facts.schedules is None:
         return Item(
-            State.UNKNOWN, f"{proof}, but EventBridge has not said whether the daily check is enabled."
+            ItemState.UNKNOWN, f"{proof}, but EventBridge has not said whether the daily check is enabled."
         )
-    return Item(State.DONE, f"{proof}.")
+    return Item(ItemState.DONE, f"{proof}.")
 
 
 def _find_failed_check(facts: Facts) -> Item | None:
@@ -136,7 +140,7 @@ def _find_failed_check(facts: Facts) -> Item | None:
         f"The check of {result.snapshot} failed at {_format_time(result.finished_at)}, so a restore may fail:"
         f" {result.problem}."
     )
-    return Item(State.OPEN, text, (*preparation, CHECK_SNAPSHOT), page=CHECK_FAILURE_PAGE)
+    return Item(ItemState.OPEN, text, (*preparation, CHECK_SNAPSHOT), page=CHECK_FAILURE_PAGE)
 
 
 def check_copies(facts: Facts) -> Item:
@@ -146,7 +150,9 @@ def check_copies(facts: Facts) -> Item:
 
     if not bucket:
         return Item(
-            State.OPEN, "The snapshots are not copied, so all data is lost with the region.", page=COPIES_HELP
+            ItemState.OPEN,
+            "The snapshots are not copied, so all data is lost with the region.",
+            page=COPIES_HELP,
         )
     for finding in check_copy_key(parameters):
         return convert_finding(finding, COPIES_HELP)
@@ -155,10 +161,10 @@ def check_copies(facts: Facts) -> Item:
 
 def _check_copy_age(bucket: str, parameters: StackParameters, report: HealthReport) -> Item:
     if _is_unknown(Topic.SNAPSHOT_COPY, report):
-        return Item(State.UNKNOWN, f"The age of the newest copy in {bucket} is not known.")
+        return Item(ItemState.UNKNOWN, f"The age of the newest copy in {bucket} is not known.")
     if report.copy_age is None:
         return Item(
-            State.OPEN,
+            ItemState.OPEN,
             f"{bucket} has no copy yet, so all data is lost with the region.",
             (SNAPSHOT,),
             page=FAILURE_PAGE,
@@ -167,11 +173,11 @@ def _check_copy_age(bucket: str, parameters: StackParameters, report: HealthRepo
     age = f"The newest copy in {bucket} is {format_age(report.copy_age)} old"
     max_age = compute_max_snapshot_age(parameters.snapshot_rate, parameters.snapshot_max_age_hours)
     if max_age is None:
-        return Item(State.OPEN, f"{age}, and no alarm fires if it is the last one.", page=SCHEDULE_PAGE)
+        return Item(ItemState.OPEN, f"{age}, and no alarm fires if it is the last one.", page=SCHEDULE_PAGE)
     if report.copy_age > max_age or _has_last_copy_failed(report):
         text = f"{age}, and a later one is missing, so the writes since then are lost with the region."
-        return Item(State.OPEN, text, (SNAPSHOT,), page=FAILURE_PAGE)
-    return Item(State.DONE, f"{age}.")
+        return Item(ItemState.OPEN, text, (SNAPSHOT,), page=FAILURE_PAGE)
+    return Item(ItemState.DONE, f"{age}.")
 
 
 def _has_last_copy_failed(report: HealthReport) -> bool:

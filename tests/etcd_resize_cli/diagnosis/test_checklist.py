@@ -16,7 +16,7 @@ from etcd_resize.model.maintenance.jobs import Job, JobFailure
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.diagnosis.actions import format_actions
 from etcd_resize_cli.diagnosis.checklist.checks import build_checklist
-from etcd_resize_cli.diagnosis.checklist.model import Facts, State, is_ready
+from etcd_resize_cli.diagnosis.checklist.model import Facts, ItemState, is_ready
 from etcd_resize_cli.diagnosis.checklist.output import format_checklist
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
 from tests.support.fakes.builders.health_reports import GIB, UNREACHABLE, build_health_report, build_member
@@ -85,9 +85,9 @@ def build_facts(
 def summarize(facts: Facts) -> dict[str, str]:
     """Return the command or the page of each open item, and the word ``unknown`` for each unknown one."""
     return {
-        name: "unknown" if item.state == State.UNKNOWN else format_actions(item.actions) or item.page
+        name: "unknown" if item.state == ItemState.UNKNOWN else format_actions(item.actions) or item.page
         for name, item in build_checklist(facts).items()
-        if item.state in {State.OPEN, State.UNKNOWN}
+        if item.state in {ItemState.OPEN, ItemState.UNKNOWN}
     }
 
 
@@ -95,7 +95,7 @@ def summarize(facts: Facts) -> dict[str, str]:
 def test_prepared_cluster_passes_whatever_the_choices_are(zones: str) -> None:
     checklist = build_checklist(build_facts(zones, parameters={"ClientCidr": "0.0.0.0/0"}))
 
-    choices = {name for name, item in checklist.items() if item.state == State.CHOICE}
+    choices = {name for name, item in checklist.items() if item.state == ItemState.CHOICE}
     assert is_ready(checklist)
     assert choices == {"clients", "authentication", "replacement", "patching"}
     assert checklist["snapshot-check"].text == f"{CHECK['snapshot']} was verified at 2027-01-15 07:00 UTC."
@@ -208,7 +208,7 @@ def test_other_sound_setups_pass(changes: dict[str, Any]) -> None:
 @pytest.mark.parametrize("rate", ["off", "", "cron(0 3 * * ? *)"])
 def test_snapshots_without_a_schedule_or_an_alarm_are_open(rate: str) -> None:
     checklist = build_checklist(build_facts(parameters={"SnapshotRate": rate}))
-    assert checklist["snapshots"].state == checklist["copies"].state == State.OPEN
+    assert checklist["snapshots"].state == checklist["copies"].state == ItemState.OPEN
 
 
 def test_check_that_has_hit_a_limit_is_repeated_with_more_memory() -> None:
@@ -239,7 +239,7 @@ def test_nothing_is_done_or_open_without_answers() -> None:
         build_facts().situation, report=HealthReport(), instances=(), email_topic=AlarmTopic()
     )
     states = {item.state for item in build_checklist(Facts(situation, NOW)).values()}
-    assert states == {State.UNKNOWN, State.CHOICE}
+    assert states == {ItemState.UNKNOWN, ItemState.CHOICE}
 
 
 def test_disabled_actions_and_schedules_are_open() -> None:
