@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 import pytest
@@ -19,6 +20,12 @@ def create_cluster(size: int = 3) -> SimulatedCluster:
     world = FakeStack()
     world.create_cluster(size)
     return SimulatedCluster(world)
+
+
+def set_database_size(account: FakeAccount, size: int) -> None:
+    report = account.lambda_.functions["etcd-etcd-health"]({})
+    members = [member | {"db_size": size} for member in report["members"]]
+    account.lambda_.functions["etcd-etcd-health"] = lambda _: report | {"members": members}
 
 
 def read_items(account: FakeAccount, options: str = "") -> dict[str, dict[str, Any]]:
@@ -85,11 +92,9 @@ def test_alarms_are_done_only_if_their_actions_are_known_to_be_enabled(account: 
 
 def test_cost_is_estimated_for_the_real_database(account: FakeAccount) -> None:
     add_cluster(account)
-    report = account.lambda_.functions["etcd-etcd-health"]({})
 
     def estimate_cost(size: int) -> dict[str, Any]:
-        members = [member | {"db_size": size} for member in report["members"]]
-        account.lambda_.functions["etcd-etcd-health"] = lambda _: report | {"members": members}
+        set_database_size(account, size)
         return json.loads(account.run("etcd-resize status --checklist --json").stdout)["cost"]
 
     small, large = estimate_cost(60 * 1024), estimate_cost(1024**3)
@@ -108,3 +113,17 @@ def test_other_views_are_refused(option: str) -> None:
 def test_stack_without_a_cluster_is_refused(account: FakeAccount) -> None:
     add_cluster(account).status = "ROLLBACK_COMPLETE"
     assert "has no cluster to check" in account.run("etcd-resize status --checklist").stderr
+
+
+def test_preview_of_a_resize_prices_the_same_database_as_the_checklist() -> None:
+    account = create_cluster().account
+    set_database_size(account, 60 * 1024)
+    account.responses["describe_change_set"] = {
+        "Status": "CREATE_COMPLETE",
+        "Changes": [{"ResourceChange": {"LogicalResourceId": "Member4", "Action": "Add"}}],
+    }
+    checklist = account.run("etcd-resize status --checklist").stdout
+    preview = account.run("etcd-resize resize 4 --dry-run").stdout
+
+    ((price, database),) = re.findall(r"(\$\d+), for a database of (\d+ [KM]iB)", checklist)
+    assert re.search(rf"{re.escape(price)} → \$\d+, for a database of {database}", preview)
