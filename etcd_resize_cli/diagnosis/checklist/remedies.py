@@ -86,8 +86,9 @@ def _find_obstacle(action: Action, facts: Facts) -> str:
     if isinstance(action, AwsCommand):
         return ""
 
-    is_resize = isinstance(action, Subcommand) and action.words[0] == "resize"
-    if is_resize and not situation.has_healthy_cluster:
+    # Only plain status knows the order in which the problems of an unhealthy cluster must be fixed.
+    changes_members = needs_update(action) and not is_deployment(action)
+    if changes_members and not situation.is_healthy:
         return "the cluster must be healthy first"
     return find_obstacle(action, situation)
 

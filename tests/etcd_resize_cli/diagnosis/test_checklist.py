@@ -124,6 +124,11 @@ def test_member_that_is_down_is_open_and_holds_back_a_resize() -> None:
     }
 
 
+def test_no_replacement_is_advised_while_new_clients_cannot_connect() -> None:
+    facts = build_facts(instance_type="t4g.micro", report={"serves_new_clients": False})
+    assert summarize(facts) == dict.fromkeys(("health", "memory"), "etcd-resize status")
+
+
 def test_joined_stack_counts_the_other_members_but_does_not_guess_their_zones() -> None:
     facts = build_facts(parameters={"ClusterSize": "1", "ExistingEndpoints": "https://10.0.0.2:2379"})
     own = facts.situation
