@@ -247,6 +247,7 @@ def _run_command_and_report_errors(
         vars(arguments).update(options.target)
         output_context.enter_context(_complete_advised_commands(arguments))
         account = Account(options.region, options.profile)
+        account.identity.is_wanted = spec.states_identity
         name = _get_stack_name(options, selection.describe_origin_of_stack_name(typed_options))
         name = _replace_stack_id_with_name(account, name, arguments)
         options = read_global_options(arguments)

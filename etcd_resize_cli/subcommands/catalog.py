@@ -58,6 +58,8 @@ class SubcommandSpec:
     """Whether the subcommand works without AWS, so that a message advises it without the global options."""
     is_recorded: bool = False
     """Whether its runs are recorded in the command history. That is necessary if ``status`` can suggest it."""
+    states_identity: bool = False
+    """Whether it asks a function for a change, which the function then logs with the user's IAM identity."""
     creates_environment: bool = False
     """Whether the global options may name an environment of samconfig that does not exist yet."""
     needs_stack_option_with_yes: bool = False
@@ -107,7 +109,7 @@ SUBCOMMANDS_BY_HELP_SECTION = {
         ),
         SubcommandSpec(
             "logs",
-            "print the etcd log of a member, or the log of a function of the stack",
+            "print the log of a member or of a function, or list who changed what",
             own_template=_READS_ONLY_THE_BUCKET,
             is_recorded=True,
             output=Output.DATA,
@@ -128,7 +130,11 @@ SUBCOMMANDS_BY_HELP_SECTION = {
             is_recorded=True,
         ),
         SubcommandSpec("upgrade", "upgrade etcd, through all versions that it requires", is_recorded=True),
-        SubcommandSpec("adopt", "finish a migration: remove the old members, and take the cluster over"),
+        SubcommandSpec(
+            "adopt",
+            "finish a migration: remove the old members, and take the cluster over",
+            states_identity=True,
+        ),
         SubcommandSpec(
             "delete",
             "delete the cluster; its snapshots stay",
@@ -161,9 +167,15 @@ SUBCOMMANDS_BY_HELP_SECTION = {
             "client",
             "give each application its own certificate",
             is_recorded=True,
+            states_identity=True,
             data_actions=("add", "list", "renew"),
         ),
-        SubcommandSpec("user", "give each application its own user in etcd", data_actions=("add", "list")),
+        SubcommandSpec(
+            "user",
+            "give each application its own user in etcd",
+            states_identity=True,
+            data_actions=("add", "list"),
+        ),
     ),
     "back up, maintain or repair a cluster": (
         SubcommandSpec(
@@ -181,9 +193,12 @@ SUBCOMMANDS_BY_HELP_SECTION = {
         SubcommandSpec(
             "restore",
             "restore a snapshot or some of its keys, or create a new stack from it",
+            states_identity=True,
             output_by_option={"prefix": Output.DATA},
         ),
-        SubcommandSpec("defragment", "defragment the database of each member", is_recorded=True),
+        SubcommandSpec(
+            "defragment", "defragment the database of each member", is_recorded=True, states_identity=True
+        ),
         SubcommandSpec(
             "restart", "stop and start the instances of members; their data stays", is_recorded=True
         ),
@@ -191,6 +206,7 @@ SUBCOMMANDS_BY_HELP_SECTION = {
             "repair",
             "repair the quorum, deleted resources, a failed rollback, and other problems that status reports",
             is_recorded=True,
+            states_identity=True,
         ),
     ),
     "prepare a deployment": (

@@ -185,6 +185,9 @@ def register_handlers(events: Any) -> None:
 def _begin_call(event_name: str, **_: object) -> None:
     """Handle botocore's event ``before-send``. Until then, a provider of credentials may ask the user for a code."""
     _event, service, operation = event_name.split(".")
+    if operation == "GetCallerIdentity":  # It usually runs in the background, and would hide the real work.
+        return
+
     _activities.begin(threading.get_ident(), f"waiting for AWS: {service} {operation}")
 
 

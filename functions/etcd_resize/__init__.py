@@ -11,6 +11,7 @@ this list call those below them:
     engine/            the loop that executes a plan, the stack with its lock, and the external services
     certificates/      the certificate authority
     aws/               the calls to AWS
+    change_log.py      the lines that say who has changed what
     gate.py            the lock and the check that every step passes which stops or removes a member
     planning/          the decisions, which do no I/O
     cloudformation/    CloudFormation's events and responses

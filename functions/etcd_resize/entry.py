@@ -17,6 +17,7 @@ from typing import Any, TypeAlias
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import normalize_event
 from etcd_resize.errors import EtcdResizeError
+from etcd_resize.model.change_record import LOGGING_FUNCTIONS
 
 Handler: TypeAlias = Callable[[object, Any], Any]
 
@@ -46,7 +47,7 @@ def __getattr__(name: str) -> Handler:
     """Import and return the Lambda handler with this name.
 
     Lambda requests one handler when it starts a function, so the other handlers are never imported. If the import
-    fails, the returned handler reports the missing dependency.
+    fails, the returned handler reports the missing dependency. A function that can change the cluster also logs that.
     """
     if name not in HANDLERS:
         raise AttributeError(name)
@@ -59,7 +60,13 @@ def __getattr__(name: str) -> Handler:
             else raise_missing_dependencies,
             Unbuilt(import_error),
         )
-    return handler
+
+    if name not in LOGGING_FUNCTIONS:
+        return handler
+
+    from etcd_resize.change_log import handle_and_log_changes  # noqa: PLC0415 - only these functions need it
+
+    return partial(handle_and_log_changes, LOGGING_FUNCTIONS[name], handler)
 
 
 def raise_missing_dependencies(reason: Unbuilt, _event: object, _context: Any) -> None:

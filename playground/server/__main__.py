@@ -43,7 +43,7 @@ from playground.server.aws_lambda.faults import LambdaFaultMiddleware
 from playground.server.cloudformation import eventual_consistency, parameters, templates
 from playground.server.cloudformation.api import install_engine
 from playground.server.cloudformation.engine import Engine
-from playground.server.cloudwatch import alarms, function_logs
+from playground.server.cloudwatch import alarms, filter_patterns, function_logs
 from playground.server.ec2 import vpc
 from playground.server.ec2.api import install_ec2
 from playground.server.ec2.traffic_filter import TrafficFilter
@@ -95,6 +95,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     workers.install_graceful_worker_shutdown()
     workers.accept_session_tokens()
     function_logs.prevent_log_group_recreation()
+    filter_patterns.install_filter_patterns()
     objects.allow_cross_account_copy()
     workers.patch_lambda_error_types()
     parts.install_part_copies()

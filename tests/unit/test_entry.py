@@ -98,8 +98,7 @@ def test_the_other_functions_fail_with_the_reason(name: str) -> None:
 
 
 def test_entry_points_resolve_to_handlers_if_packages_are_installed() -> None:
-    assert entry.provider is provider.handler
-    assert entry.health is health.handler
-    assert entry.maintenance is maintenance.handler
+    for name, module in (("provider", provider), ("health", health), ("maintenance", maintenance)):
+        assert module.handler in getattr(entry, name).args
     with pytest.raises(AttributeError, match="nobody"):
         _ = entry.nobody

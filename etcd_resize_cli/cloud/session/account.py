@@ -17,6 +17,7 @@ from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay, re
 from etcd_resize.aws.bucket.objects import get_conflict_retry_delay
 from etcd_resize.model.aws.instances import INSUFFICIENT_CAPACITY_CODE
 from etcd_resize_cli.cloud.session import denials, outages
+from etcd_resize_cli.cloud.session.identity import IdentityLookup
 from etcd_resize_cli.cloud.session.rate_limits import RateLimiter
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal import activity
@@ -88,6 +89,7 @@ class Account:
         self._get_cached_client = cache(self._create_client)
         self._session_lock = threading.Lock()
         self.log_search_limiter = RateLimiter(LOG_SEARCHES_PER_SECOND, LOG_SEARCH_BURST)
+        self.identity = IdentityLookup()
         self.stack_ids: dict[str, str] = {}
         """The ID of each existing stack that the command has described, by the stack's name."""
 
@@ -148,6 +150,7 @@ class Account:
         """Fetch the credentials, or raise the error with which any call would fail.
 
         Call this before the first concurrent calls. Each of their threads could otherwise ask the user for an MFA code.
+        The lookup of the identity is the first of those calls.
         """
         _ = self.region
         with self._session_lock:
@@ -155,6 +158,8 @@ class Account:
         if credentials is None:
             raise NoCredentialsError
         credentials.get_frozen_credentials()
+
+        self.identity.start(lambda: self.client("sts"))
 
     def get_seconds_until_credentials_expire(self) -> float | None:
         """Return the remaining lifetime of the credentials, or None if they have no known expiry.

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
+from etcd_resize import change_log
 from etcd_resize.errors import GaveUp, OutOfTime, Problem, Refused, Retryable
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.membership import Member
@@ -44,6 +45,7 @@ from etcd_resize.model.plan import (
     WaitCause,
     WaitUntilStable,
 )
+from etcd_resize.planning.change_descriptions import describe_step
 from etcd_resize.planning.health.startup import START_GRACE_SECONDS
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
 
@@ -224,7 +226,9 @@ class ControlLoop:
             self._track_healthy_time_and_sleep()
             return
 
-        self.handlers[type(step)](step)
+        with change_log.log_attempt(describe_step(step)):
+            self.handlers[type(step)](step)
+
         if not (isinstance(step, JoinCommand) and step.sent_early):
             self._wait_key = None
         self.progress = _advance_progress(step, self.progress)

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from contextlib import nullcontext
 from typing import Any
 
+from etcd_resize import change_log
 from etcd_resize.aws.retries import limit_retries
 from etcd_resize.engine.services import create_services, get_time_budget
 from etcd_resize.engine.stack import ManagedStack
@@ -68,6 +69,7 @@ def run_maintenance_action(stack: ManagedStack, event: object, budget: float) ->
         if "Refused" not in request.refusal_keys or _is_aws_failure(error):
             raise
         logger.warning("%s was refused (%s)", action, type(error).__name__)  # The reason can name a prefix.
+        change_log.record_error(error)
         return {"Refused": str(error)}
 
 

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Mapping
 from dataclasses import replace
 
+from etcd_resize import change_log
 from etcd_resize.certificates import issuing, revocation
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.engine.executor import StepExecutor
@@ -18,6 +19,7 @@ from etcd_resize.maintenance.offsite_copies import try_copy_parameters_and_ca_of
 from etcd_resize.model.certificates.pem import have_same_certificates
 from etcd_resize.model.membership import ClusterView, Member
 from etcd_resize.model.plan import Plan, RenewMemberCertificate, RestartMember
+from etcd_resize.planning.change_descriptions import Change
 from etcd_resize.planning.maintenance.housekeeping import MemberTrust, has_restart_begun, plan_ca_rotation
 from etcd_resize.planning.rules import Progress
 
@@ -57,8 +59,9 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
     )
     loop.is_undoing = is_rollback
 
+    change = Change("rotate CA", ",".join(map(str, tls.authorities)))
     try:
-        with gate:
+        with change_log.log_attempt(change), gate:
             executor.run_loop_until_done_or_out_of_time(
                 loop,
                 rotation.observe_cluster_and_member_trust,

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import logging
 
+from etcd_resize import change_log
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.model.aws.instances import TERMINATED
 from etcd_resize.model.records import State
+from etcd_resize.planning.change_descriptions import Change
 from etcd_resize.planning.recovery.fencing import list_instances_to_fence
 
 logger = logging.getLogger(__name__)
@@ -25,7 +27,8 @@ def stop_abandoned_instances(services: Services, state: State) -> None:
         try:
             if services.instances.get_state_and_scheduled_stop(instance).state == "running":
                 logger.warning("stopping %s, which may still run a member of the old cluster", instance)
-                services.instances.force_stop(instance)
+                with change_log.log_attempt(Change("request instance stop", instance)):
+                    services.instances.force_stop(instance)
         except Refused as error:
             logger.warning("%s", error)
 

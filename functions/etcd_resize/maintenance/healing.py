@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Sequence
 
+from etcd_resize import change_log
 from etcd_resize.aws import parse_busy_stack_status
 from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import ManagedStack
@@ -28,6 +29,7 @@ from etcd_resize.model.plan import (
     WaitCause,
 )
 from etcd_resize.model.replacement import AutomaticRestart
+from etcd_resize.planning.change_descriptions import describe_step
 from etcd_resize.planning.disruptions import find_disruption
 from etcd_resize.planning.health.assessment import assess_cluster
 from etcd_resize.planning.replacement.healing import (
@@ -147,7 +149,8 @@ def heal_dead_member(
 
         if step and not read_only:
             logger.info("%s", plan)
-            _start_healing_step(stack, step, healing)
+            with change_log.log_attempt(describe_step(step)):
+                _start_healing_step(stack, step, healing)
 
         warnings = tuple(_describe_instance_problems(healing))
         if not may_replace:
@@ -321,7 +324,8 @@ def replace_outdated_members_if_due(
             logger.info("%s", plan)
             replacement = build_replacement_parameters(stack, refreshing.stack)
             try:
-                services.stacks.update_parameters(stack.name, replacement, f"refresh-{now:.0f}")
+                with change_log.log_attempt(describe_step(step)):
+                    services.stacks.update_parameters(stack.name, replacement, f"refresh-{now:.0f}")
             except Refused as error:
                 current_stack = services.stacks.describe(stack.name)
                 # Unlike the description, the refusal cannot be outdated.

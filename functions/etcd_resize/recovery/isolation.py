@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
+from etcd_resize import change_log
 from etcd_resize.engine.comparison import find_divergences
 from etcd_resize.engine.recovery.member_data import MemberDataClient
 from etcd_resize.engine.services import Services
@@ -39,6 +40,7 @@ def handle_isolation_request(services: Services, event: Mapping[str, Any], budge
     try:
         return _isolate_members(services, from_dict(IsolationRequest, event), budget)
     except EtcdResizeError as error:
+        change_log.record_error(error)
         return {"Refused": str(error)}
 
 

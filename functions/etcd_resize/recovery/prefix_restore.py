@@ -32,6 +32,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
+from etcd_resize import change_log
 from etcd_resize.aws.prefix_restore_folder import PrefixRestoreFolder
 from etcd_resize.certificates import issuing
 from etcd_resize.engine import snapshots
@@ -128,6 +129,7 @@ def handle_prefix_restore_request(
         logger.info("restore of a prefix in %s: %r", request.stack, action)
         return to_dict(route.handler(restore, request))
     except EtcdResizeError as reason:
+        change_log.record_error(reason)
         return {"Refused": str(reason)}
 
 

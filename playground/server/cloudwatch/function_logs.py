@@ -12,9 +12,17 @@ from playground.server import internals
 from playground.server.cloudwatch import alarms
 from playground.server.internals import Record
 
-LOGGING_SETUP_CODE = (
-    "import logging; logging.basicConfig(format='[%(levelname)s]\\t%(asctime)s\\t%(message)s')\n"
-)
+LINE_BREAK_MARKER = "\x1f"
+"""The character that stands for a line break inside a log record, because Lambda keeps each record in one event."""
+LOGGING_SETUP_CODE = f"""
+import logging
+
+class SingleEventHandler(logging.StreamHandler):
+    def format(self, record):
+        return super().format(record).replace("\\r", "\\n").replace("\\n", {LINE_BREAK_MARKER!r})
+
+logging.basicConfig(format="[%(levelname)s]\\t%(asctime)s\\t%(message)s", handlers=[SingleEventHandler()])
+"""
 """The logging setup that Lambda's runtime performs before it imports a function. Without it, the function's log is
 lost."""
 END_OF_LOG_MARKER = "\x1e"
@@ -73,6 +81,7 @@ def install_function_log_streaming(file: Path) -> None:
         process, lines = worker._proc, worker._stderr_queue
         for line in process.stderr:
             text, marker, _ = line.partition(END_OF_LOG_MARKER)
+            text = text.replace(LINE_BREAK_MARKER, "\n")
             if text:
                 with file.open("a", encoding="utf-8") as log:
                     log.write(text)

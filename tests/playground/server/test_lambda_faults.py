@@ -22,7 +22,7 @@ from playground.host.waiting import wait_until
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
 FUNCTION_CODE = """
-import os, sys, time
+import logging, os, sys, time
 
 count = 0
 
@@ -31,6 +31,8 @@ def handler(event, context):
     count += 1
     if "fail" in event:
         raise LookupError(event["fail"])
+    if "log" in event:
+        return logging.warning(event["log"])
     print("first")
     print("no end of a line", end="", file=sys.stderr)
     while os.path.exists(event.get("marker", "")):
@@ -95,6 +97,24 @@ def test_log_tail_contains_all_output_of_the_invocation(api: Any, function: str)
     for _ in range(3):
         headers = api.invoke(FunctionName=function, LogType="Tail")["ResponseMetadata"]["HTTPHeaders"]
         assert base64.b64decode(headers["x-amz-log-result"]) == b"first\nno end of a line"
+
+
+def test_log_record_is_one_event_that_patterns_match_as_on_aws(
+    api: Any, function: str, playground: Playground
+) -> None:
+    logs = playground.client("logs")
+    group = {"logGroupName": f"/aws/lambda/{function}"}
+    logs.create_log_group(**group)
+    api.invoke(FunctionName=function, Payload=json.dumps({"log": "plan: one\ntwo"}))
+
+    def count_matches(pattern: str) -> int:
+        return len(logs.filter_log_events(**group, filterPattern=pattern)["events"])
+
+    expected = {"two one": 1, '"plan: one"': 1, "?one ?six": 1, "ONE": 0, '"one plan"': 0, "one -two": 0}
+    assert {pattern: count_matches(pattern) for pattern in expected} == expected
+    for pattern in ("plan:", '"plan', "o*e", "x" * 1025):
+        with pytest.raises(ClientError, match="InvalidParameterException"):
+            count_matches(pattern)
 
 
 def test_log_line_appears_once_while_the_function_is_still_running(

@@ -18,6 +18,7 @@ from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Wait
 from etcd_resize.model.replacement import Outage, Outages
 from etcd_resize.planning.replacement.healing import HEALING_GRACE_SECONDS
+from tests.support.change_log import collect_changes
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.stacks.failure_scenarios import format_problems
@@ -89,7 +90,9 @@ def test_healthy_cluster_is_left_alone(cluster: HealingCluster) -> None:
 
 def test_stopped_instance_is_started_once(cluster: HealingCluster) -> None:
     cluster.stop_instance(2)
-    steps = [cluster.run_health_checks().step_text for _ in range(4)]
+    with collect_changes() as changes:
+        steps = [cluster.run_health_checks().step_text for _ in range(4)]
+    assert changes == [("request instance start", "etcd-2", "done")]
     assert cluster.ec2.power_actions == [f"start {cluster.find_instance_id(2)}"]
     assert steps[2] == f"start {cluster.find_instance_id(2)}, {INSTANCE_OF} etcd-2"
     assert steps[3] == "wait: etcd-2 has not been healthy for 3 minutes, and is replaced after 10"

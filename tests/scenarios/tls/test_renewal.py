@@ -18,6 +18,7 @@ from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Retryable
 from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.identity import Identity
+from tests.support.change_log import collect_changes
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.stacks.certificates import DAY_SECONDS, YEAR_SECONDS, TlsCluster, parse_certificate
@@ -50,6 +51,19 @@ def test_certificates_are_renewed_after_a_year() -> None:
         assert world.bucket.key_store[name] != objects_before[name], name
     assert world.bucket.key_store["etcd/client/ca.pem"] == objects_before["etcd/client/ca.pem"]
     assert world.etcd.history == history, "no member has left, and no leader was moved"
+
+
+def test_only_due_renewals_are_logged_as_changes() -> None:
+    world = TlsCluster(1)
+
+    with collect_changes() as changes:
+        for days in (360, 6, 1):
+            world.advance_and_renew(days * DAY_SECONDS)
+
+    assert changes == [
+        ("issue shared certificates", "etcd", "done"),
+        ("renew member certificate", "etcd-1", "done"),
+    ]
 
 
 def test_client_bundle_with_common_name_is_replaced_hourly() -> None:

@@ -139,6 +139,18 @@ def test_database_users_are_isolated_and_survive_a_restore(
     assert "authentication failed" in desk.run_commands([f"! {write}"])
     assert "Restarted shared-" in desk.run_commands([lock_out_command])
 
+    changes = desk.run_commands(read_command_blocks("docs/guides/monitoring.md")["See who changed what"][0])
+    for change in (
+        "add user +orders +done +arn:",
+        "issue certificate +orders +done +arn:",
+        "enable authentication +- +done +arn:",
+        "add member +shared-2 +done +CloudFormation",
+        "remove user +orders +done +arn:",
+        "restart member +shared-1 +done +arn:",
+    ):
+        assert re.search(change, changes), changes
+    assert "/service/" not in changes
+
     restored = new_world(playground, "again")
     restored.resize(1, RestoreFrom=snapshot)
     other = DocShell(restored, tmp_path / "again")

@@ -76,6 +76,9 @@ def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
     assert list_serials(x509.load_der_x509_crl(crl_file.read_bytes())) == revoked != set()
     machines_before = world.fingerprint_machines()
     rotate_ca(world, desk)
+    changes = desk.run_commands(["etcd-resize logs --changes"])
+    for change in ("remove member +sealed-4", "restart member +sealed-1", "rotate CA +2"):
+        assert re.search(f"{change} +done +CloudFormation", changes), changes
     assert playground.invoke_function("sealed", "Provider", {"renew": True})["sealed/stacks/sealed"] == "", (
         "all is done"
     )

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial
 
+from etcd_resize.change_log import handle_and_log_changes
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
@@ -248,6 +249,9 @@ class SimulatedCluster:
         return ""
 
     def _invoke_function(self, suffix: str, event: Document) -> object:
+        return handle_and_log_changes(suffix, lambda *_: self._run_handler(suffix, event), event, None)
+
+    def _run_handler(self, suffix: str, event: Document) -> object:
         world = self.world
         with world.lambda_limit.limit_invocation():
             match suffix, event:
