@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.errors import InvalidRequest, Refused
+from etcd_resize.errors import InvalidRequest
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.membership import Member
@@ -176,16 +176,17 @@ def test_interrupted_adoption_continues(world: JoinedStack, name: str) -> None:
 
 def test_function_removes_no_member_from_another_cluster_at_the_same_addresses(world: JoinedStack) -> None:
     world.etcd.cluster_id += 1
-    with pytest.raises(Refused, match="another cluster answers"):
-        world.invoke({"action": "remove-old-member", "members": [world.ids[name] for name in OLD_MEMBERS]})
+    reply = world.invoke(
+        {"action": "remove-old-member", "members": [world.ids[name] for name in OLD_MEMBERS]}
+    )
+    assert "another cluster answers" in reply["Refused"]
     assert world.etcd.history == []
 
 
 def test_function_removes_only_one_confirmed_member_for_a_request(world: JoinedStack) -> None:
     with pytest.raises(InvalidRequest):
         world.invoke({"action": "remove-old-member"})
-    with pytest.raises(Refused):
-        world.invoke({"action": "remove-old-member", "members": [world.ids["etcd-1"]]})
+    assert "Refused" in world.invoke({"action": "remove-old-member", "members": [world.ids["etcd-1"]]})
     for _ in range(2):
         world.invoke({"action": "remove-old-member", "members": [world.ids[name] for name in OLD_MEMBERS]})
     assert world.list_member_names() == [*OWN_NAMES, "old-2", "old-3"]
