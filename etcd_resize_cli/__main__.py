@@ -279,7 +279,8 @@ def _run_command_and_report_errors(
         cause = (is_from_store and error.__cause__) or error
         text = denials.format_denial(cause) or _format_error(cause)
         record_run(text)
-        print_to_stderr(*filter(None, [text, outages.describe_failed_call(cause)]), sep="\n")
+        hints = [denials.format_policy_hint(cause), outages.describe_failed_call(cause)]
+        print_to_stderr(*filter(None, [text, *hints]), sep="\n")
         # The stack may be partly deleted, so only ``status`` can tell whether a repair helps.
         if remedy := look_up_runtime_remedy(str(cause), has_intact_stack=False):
             print_to_stderr(f"What to do: {remedy}")

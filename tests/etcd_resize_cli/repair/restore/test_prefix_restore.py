@@ -165,6 +165,17 @@ def test_history_takes_no_snapshot_without_the_proof_of_access(
     assert len(account.list_requests("invoke")) == 1
 
 
+def test_denied_copy_names_the_on_call_policy(account: FakeAccount, function: ScriptedFunction) -> None:
+    account.cloudformation.find_stack("etcd").outputs["SnapshotsBucket"] = "etcd-snapshots-1"
+    account.s3.add_object("etcd-snapshots-1", "etcd/client/restore-proof", b"proof")
+    function.responses = [{}, BEGUN]
+    account.fail_once("copy_object", ACCESS_DENIED)
+
+    terminal = account.run(f"etcd-resize {' '.join(RESTORE)} --prefix /a/ --yes")
+
+    assert (terminal.exit_status, "role --policy on-call" in terminal.stderr) == (1, True), terminal.stderr
+
+
 def test_refusal_says_where_the_copy_of_the_snapshot_is(
     account: FakeAccount, function: ScriptedFunction
 ) -> None:
