@@ -167,7 +167,7 @@ def press_tab(words: str, folder: Path) -> tuple[list[str], set[str]]:
 @pytest.mark.parametrize(
     ("words", "completion"),
     [
-        *((f"{name} --stack orders --", "--region") for name in SUBCOMMANDS if name != "logs"),
+        *((f"{name} --stack orders --", "--region") for name in SUBCOMMANDS),
         ("client add --", "--kubernetes"),
         ("deploy --yes Cluster", "ClusterSize="),
         ("restore s3://copies/ Tls=", "off"),
