@@ -128,7 +128,8 @@ def can_log_in(url: str, user: User) -> bool:
 def send_user_requests(client: EtcdClient, urls: Sequence[str], *, has_passwords: bool) -> None:
     client.authorize()
     assert client.asks_for_users() == has_passwords
-    calls, _ = users.plan_add_user("orders", "/orders/", "secret", (), (), set())
+    access = users.parse_prefix_access(["/orders/"], [])
+    calls, _ = users.plan_add_user("orders", access, "secret", (), (), set())
     client.auth(
         [*calls, ("UserList", {}), ("RoleList", {}), *users.build_account_queries(["orders"], ["orders"])]
     )
