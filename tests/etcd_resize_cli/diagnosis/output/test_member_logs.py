@@ -11,6 +11,7 @@ import pytest
 from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.maintenance import log_keys
 from etcd_resize_cli.__main__ import build_parser, main
+from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, build_error
 from tests.support.account.services.stacks import ResourceRecord, StackRecord
@@ -119,7 +120,6 @@ def test_misspelled_function_gets_a_suggestion(capsys: pytest.CaptureFixture[str
 @pytest.mark.parametrize(
     ("name", "suffix"),
     [
-        ("", "resize"),
         ("provider", "resize"),
         ("proxy", "inside"),
         ("maintenance", "upkeep"),
@@ -129,6 +129,16 @@ def test_misspelled_function_gets_a_suggestion(capsys: pytest.CaptureFixture[str
 def test_both_names_of_a_function_select_the_same_log(name: str, suffix: str) -> None:
     for typed in (name, suffix):
         assert build_parser().parse_args(f"logs {typed}".split()).source == suffix
+
+
+def test_log_of_the_provider_function_is_the_default(account: FakeAccount) -> None:
+    add_cluster(account)
+    account.responses["filter_log_events"] = {"events": []}
+
+    account.run("etcd-resize logs")
+
+    (request,) = account.list_requests("filter_log_events")
+    assert request["logGroupName"] == "/aws/lambda/etcd-etcd-resize"
 
 
 def test_failed_upload_fails_the_command(logs: MemberLogs, capsys: pytest.CaptureFixture[str]) -> None:
