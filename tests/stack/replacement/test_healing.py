@@ -281,6 +281,7 @@ def test_stack_of_the_last_release_gets_restarts_only_from_an_update_that_omits_
     # The last release's role with a prefix cannot tag a new KMS key, so the stack gets none.
     settings = f"ClusterName={world.stack} ClusterSize=3 StabilizationSeconds=0 SnapshotKeyArn=off Tls=off"
     shell.run_verbatim([f"{released} --stack {world.stack} deploy --yes {settings}"])
+    world.tls = False
     machines = world.fingerprint_machines()
 
     shell.run_commands(["etcd-resize deploy --yes"])
