@@ -14,6 +14,7 @@ from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
+from tests.support.checkout.git_origin import OriginRepository
 from tests.support.fakes.stacks.same_name_stack import SameNameWorld
 from tests.support.stacks.emails import open_newest_link
 
@@ -36,16 +37,17 @@ def read_open_items(desk: DocShell) -> dict[str, dict[str, Any]]:
 
 
 def test_printed_commands_close_all_items_of_the_readmes_cluster(world: World, tmp_path: Path) -> None:
-    (*_, role_command, save_command), (create_command,), _ = read_command_blocks("README.md")[
+    (*install_step, role_command, save_command), create_step, _ = read_command_blocks("README.md")[
         "Create and resize a cluster"
     ]
     ((checklist_command,),) = read_command_blocks("docs/guides/production.md")["Checklist"]
     (copy_commands,) = read_command_blocks(COPIES_PAGE)["Copy snapshots to another region"]
 
-    desk = DocShell(world, tmp_path / "desk")
+    desk = DocShell(world, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
+    desk.run_and_keep_environment(install_step, {"~/.venvs/etcd-resize": str(tmp_path / "python")})
     desk.run_verbatim([role_command, save_command])
     desk.add_playground_parameters()
-    desk.run_verbatim([create_command.removeprefix("sam build && ")])  # The playground has built the stack.
+    desk.run_verbatim(create_step)
 
     printed = desk.run_verbatim([f"! {checklist_command}"])
     items = read_open_items(desk)
