@@ -90,10 +90,8 @@ def check_size(facts: Facts) -> Item:
     elif voters % 2 == 0:
         text = f"The cluster has {members}, which survive no more failures than {voters - 1}."
     else:
-        return Item(
-            ItemState.DONE,
-            f"The cluster has {members}, and needs {voters - count_tolerated_failures(voters)}.",
-        )
+        failures = format_count(count_tolerated_failures(voters), "failure")
+        return Item(ItemState.DONE, f"The cluster has {members}, which survive {failures}.")
 
     # A resize is no remedy for a lost member, or in the middle of a migration.
     size = max(MIN_FAULT_TOLERANT_VOTERS, voters + 1)
