@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from etcd_resize.model.previous_release import PREVIOUS_RELEASE_NAME
 from playground.host.tools import ROOT
 from scripts.history import list_releases, read_release_files
 from scripts.interface import files
@@ -143,7 +144,7 @@ def test_changed_pattern_accepts_what_the_earlier_pattern_accepted(release: str,
             assert is_value_accepted(PARAMETERS[name], value), name
 
 
-@pytest.mark.parametrize("release", list_releases(since="0.19.0"))
+@pytest.mark.parametrize("release", list_releases(since=f"{PREVIOUS_RELEASE_NAME}.0"))
 def test_changelog_mentions_each_removed_script_that_was_documented(release: str) -> None:
     pages = "\n".join(
         text for path, text in read_release_files(release).items() if USER_PAGE_PATTERN.fullmatch(path)
