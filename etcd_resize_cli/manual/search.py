@@ -24,14 +24,21 @@ MIN_PREFIX_LENGTH = 4
 
 _CREATE_INDEX = """
     CREATE VIRTUAL TABLE sections
-    USING fts5(path UNINDEXED, anchor UNINDEXED, heading, text, link_labels, page_title, tokenize = 'porter unicode61')
+    USING fts5(
+        path UNINDEXED, anchor UNINDEXED, heading, text, link_labels, page_title, name_words,
+        tokenize = 'porter unicode61'
+    )
 """
 # The numbers in bm25() weigh the columns, so that what names a section counts more than its text.
 _SELECT_MATCHES = """
     SELECT path, anchor, heading, snippet(sections, 3, '', '', '…', 18)
-    FROM sections WHERE sections MATCH ? AND rank MATCH 'bm25(0, 0, 1, 0.2, 2, 2)' ORDER BY rank
+    FROM sections WHERE sections MATCH ? AND rank MATCH 'bm25(0, 0, 1, 0.2, 2, 2, 1)' ORDER BY rank
 """
-_MARKUP_PATTERN = re.compile(r"<!--.*?-->|<a id=.*?</a>|\]\([^)]*\)|```\w*|\|?-{3,}|\*\*|[`[]")
+_MARKUP_PATTERN = re.compile(r"<!--.*?-->|<a id=.*?</a>|\]\([^)]*\)|```\w*|-{3,}|\*\*|[`[]")
+_TABLE_ROW_PATTERN = re.compile(r"^ *\|.*\|$", re.MULTILINE)
+_CODE_BLOCK_PATTERN = re.compile(r"```.*?```", re.DOTALL)
+_CAMEL_CASE_NAME_PATTERN = re.compile(r"\b(?:[A-Z][a-z]+){2,}\b")
+_CAPITALIZED_WORD_PATTERN = re.compile(r"[A-Z][a-z]+")
 
 
 @dataclass(frozen=True)
@@ -81,7 +88,7 @@ def _find_sections(manual: Manual, words: str) -> Iterator[SectionMatch]:
 
     with closing(sqlite3.connect(":memory:")) as database:
         database.execute(_CREATE_INDEX)
-        database.executemany("INSERT INTO sections VALUES (?, ?, ?, ?, ?, ?)", _build_index_rows(manual))
+        database.executemany("INSERT INTO sections VALUES (?, ?, ?, ?, ?, ?, ?)", _build_index_rows(manual))
         for row in database.execute(_SELECT_MATCHES, (query,)):
             yield SectionMatch(*row)
 
@@ -104,7 +111,17 @@ def _build_index_rows(manual: Manual) -> Iterator[tuple[str, ...]]:
             heading = _strip_markup(section.heading)
             text = _strip_markup(section.text)
             labels = " ".join(sorted(labels_by_target[path, section.anchor]))
-            yield path, section.anchor, heading, text, labels, title
+            yield path, section.anchor, heading, text, labels, title, _split_names(section.text)
+
+
+def _split_names(markdown: str) -> str:
+    """Return the words in a text's CamelCase names, so that "max request bytes" finds ``MaxRequestBytes``.
+
+    Code blocks are skipped, because a command uses a name without explaining it.
+    """
+    prose = _CODE_BLOCK_PATTERN.sub("", markdown)
+    names = " ".join(_CAMEL_CASE_NAME_PATTERN.findall(prose))
+    return " ".join(_CAPITALIZED_WORD_PATTERN.findall(names))
 
 
 def _build_query(words: str) -> str:
@@ -121,5 +138,14 @@ def _build_query(words: str) -> str:
 
 
 def _strip_markup(markdown: str) -> str:
-    """Return Markdown as one line of plain text, without the targets of its links."""
-    return " ".join(_MARKUP_PATTERN.sub("", markdown).split())
+    """Return Markdown as one line of plain text, without the targets of its links and the bars of its tables."""
+    text = _MARKUP_PATTERN.sub("", markdown)
+    text = _TABLE_ROW_PATTERN.sub(_format_table_row, text)
+    return " ".join(text.split())
+
+
+def _format_table_row(row: re.Match[str]) -> str:
+    """Return a table's row as a sentence, with semicolons between its cells."""
+    cells = [cell.strip().removesuffix(".") for cell in row[0].split("|")]
+    sentence = "; ".join(cell for cell in cells if cell)
+    return f"{sentence}." if sentence else ""

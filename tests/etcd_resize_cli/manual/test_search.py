@@ -102,6 +102,29 @@ def test_phrase_ranks_above_its_words_and_these_above_one_word() -> None:
     assert list_found_paths(pages, "my expired lease") == ["phrase.md", "both.md", "one.md"]
 
 
+@pytest.mark.parametrize("words", ["max request bytes", "request", "MaxRequestBytes", "maxrequestbytes"])
+def test_parameter_is_found_by_its_name_and_by_the_words_in_it(words: str) -> None:
+    pages = {"first.md": "# Title\n\nSet `ClusterSize`.", "second.md": "# Title\n\nSet `MaxRequestBytes`."}
+
+    (match,) = search_manual(Manual(pages), words)
+
+    assert (match.path, match.excerpt) == ("second.md", "Set MaxRequestBytes.")
+
+
+@pytest.mark.parametrize("words", ["max request bytes", "auto compaction", "heal after minutes"])
+def test_words_of_a_parameter_find_the_reference(words: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", *words.split()]) == 0
+    assert "  etcd-resize help parameters#" in capsys.readouterr().out
+
+
+def test_excerpt_drops_the_bars_of_a_table_and_keeps_those_of_a_pipeline() -> None:
+    page = "# Title\n\n| Plan | Quota |\n|---|---|\n| Paid | Five. |\n| Free | |\n\nRun `ls | wc`."
+
+    (match,) = search_manual(Manual({"page.md": page}), "quota")
+
+    assert match.excerpt == "Plan; Quota. Paid; Five. Free. Run ls | wc."
+
+
 def test_link_counts_by_its_label_and_not_by_its_address() -> None:
     pages = {"docs/first.md": "# First\n\nTake a [backup](snapshots.md).", "docs/snapshots.md": "# Copies\n"}
     assert list_found_paths(pages, "backup") == ["docs/snapshots.md", "docs/first.md"]
