@@ -14,7 +14,7 @@ from typing import Any
 
 from rich.console import Console
 
-from bench.figures.page import render_analysis, render_tables
+from bench.figures.page import render_analysis, render_comparisons, render_tables
 from bench.figures.results import (
     summarize_command_measurements,
     summarize_growth_measurements,
@@ -78,7 +78,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             echo(GROWTH_LINE.format(**growth))
         output = save_result()
     shutil.rmtree(folder)
-    for table in (*render_tables(output).values(), render_analysis(output)):
+    for table in (*render_tables(output).values(), *render_comparisons(output), render_analysis(output)):
         console.print("", *table, "", sep="\n", highlight=False, markup=False, soft_wrap=True)
     echo(f"written: {options.result}")
     rows = (*output["growths"], *output["restores"], output["commands"])

@@ -21,7 +21,7 @@ from statistics import median
 
 from bench.baseline import extract_baseline
 from bench.diagnosis import replay
-from bench.figures.page import PAGE_FILE, format_rows, replace_between_markers
+from bench.figures.page import format_rows
 from bench.figures.sampling import rotate_for_round
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware
 from layers.build import find_or_install_uv
@@ -32,7 +32,6 @@ from playground.load.world import World
 from scripts.history import LATEST_RELEASE
 from scripts.release import read_version
 
-TABLE_MARKER = "<!-- figures: written by make bench-commands OPTIONS=--write-page -->"
 SIZES = (3, 7)
 COMMANDS = (
     *("status", "status --parameters", "status --by-prefix", "list", "why", "logs", "logs etcd-2"),
@@ -208,9 +207,6 @@ def _parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
         help="measure only these subcommands",
     )
     parser.add_argument("--rounds", type=int, default=3, help="how often each version runs each command")
-    parser.add_argument(
-        "--write-page", action="store_true", help="also write the table into docs/contributing/benchmarks.md"
-    )
     add_directory_option(parser, tools.ROOT / "build/bench/commands")
     return parser.parse_args(arguments)
 
@@ -236,9 +232,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     report = render_report(results, options.baseline, options.rounds)
     print("", *report, sep="\n")
-    if options.write_page:
-        text = replace_between_markers(PAGE_FILE.read_text(encoding="utf-8"), report, TABLE_MARKER)
-        PAGE_FILE.write_text(text, encoding="utf-8")
 
     return int(
         any(

@@ -27,9 +27,7 @@ GROWTH_TABLE_MARKER, END_MARKER = (
     "<!-- figures: written by make bench-page -->",
     "<!-- end of the figures -->",
 )
-COMMAND_TABLE_MARKER = "<!-- figures of the commands: written by make bench-page -->"
 RESTORE_TABLE_MARKER = "<!-- figures of the restores: written by make bench-page -->"
-KEY_TABLE_MARKER = "<!-- figures of the restores with a key: written by make bench-page -->"
 RESTORE_CASE_CELL = "{members} x {megabytes} MB"
 PROFILE_CELL = "{seconds:.1f} ({function_cpu_seconds:.1f}, {server_cpu_seconds:.1f})"
 GROWTH_TABLE_HEADER = (
@@ -200,12 +198,18 @@ def render_tables(result: Mapping[str, Any]) -> dict[str, list[str]]:
     """
     sections = (
         (GROWTH_TABLE_MARKER, "growths", render_growth_table),
-        (COMMAND_TABLE_MARKER, "commands", render_command_table),
         (RESTORE_TABLE_MARKER, "restores", render_restore_tables),
     )
-    tables = {marker: render(result) for marker, key, render in sections if result.get(key)}
+    return {marker: render(result) for marker, key, render in sections if result.get(key)}
+
+
+def render_comparisons(result: Mapping[str, Any]) -> list[list[str]]:
+    """Render the tables that ``make bench`` prints, but that the page omits because no guide relies on them."""
+    tables = []
+    if result.get("commands"):
+        tables.append(render_command_table(result))
     if any(row.get("with_key") for row in result.get("restores", ())):
-        tables[KEY_TABLE_MARKER] = render_key_table(result)
+        tables.append(render_key_table(result))
     return tables
 
 

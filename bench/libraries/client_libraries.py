@@ -25,7 +25,6 @@ from typing import TypeAlias
 from rich.console import Console
 
 from bench.__main__ import make_progress_printer
-from bench.figures.page import replace_between_markers
 from bench.host import add_directory_option, create_working_folder, describe_host_hardware
 from bench.libraries.client_results import (
     MAX_GAP_SECONDS,
@@ -49,8 +48,6 @@ from scripts.tools.etcd import run_go_build
 Command: TypeAlias = Sequence[str | Path]
 
 PROGRAMS_DIR = tools.ROOT / "bench/libraries/client_programs"
-PAGE_FILE = tools.ROOT / "docs/contributing/benchmarks.md"
-TABLE_MARKER = "<!-- figures: written by make bench-clients OPTIONS=--write-page -->"
 STACK_NAME, INITIAL_SIZE = "etcd", 3
 REPLACE_STEP = "replace"
 DEFAULT_STEPS = ("5", "3", "2", "1", "3", REPLACE_STEP)
@@ -320,10 +317,6 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
                 measurements += scenario.run_round(options.steps)
         report = _render_report(measurements, options, playground.default_etcd_version)
     console.print("", *report, "", sep="\n", highlight=False, markup=False, soft_wrap=True)
-    if options.write_page:
-        text = replace_between_markers(PAGE_FILE.read_text(encoding="utf-8"), report, TABLE_MARKER)
-        PAGE_FILE.write_text(text, encoding="utf-8")
-        echo(f"written: {PAGE_FILE}")
     misses = sum(result.misses_goal for result in measurements)
     echo(f"{misses} of {len(measurements)} measurements miss the goal. The clients' logs are in {folder}")
     return 1 if misses else 0
@@ -373,11 +366,6 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument(
         "--pending-seconds", type=_parse_count, default=30, help="how long a change in Route 53 is pending"
-    )
-    parser.add_argument(
-        "--write-page",
-        action="store_true",
-        help="also write the table into docs/contributing/benchmarks.md",
     )
     parser.add_argument("--port", type=int, default=0, help="the playground's port, or 0 for a free one")
     add_directory_option(parser, tools.ROOT / "build/bench/clients")

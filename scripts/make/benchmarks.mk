@@ -1,4 +1,4 @@
-# The Makefile includes this file. docs/contributing/benchmarks.md has the results.
+# The Makefile includes this file. docs/contributing/benchmarks.md has the results on which the manual relies.
 
 ##@ Benchmarks
 

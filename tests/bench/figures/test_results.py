@@ -8,13 +8,12 @@ from typing import Any
 import pytest
 
 from bench.figures.page import (
-    COMMAND_TABLE_MARKER,
     END_MARKER,
     GROWTH_TABLE_MARKER,
-    KEY_TABLE_MARKER,
     PAGE_FILE,
     RESTORE_TABLE_MARKER,
     render_analysis,
+    render_comparisons,
     render_growth_table,
     render_tables,
     replace_between_markers,
@@ -132,7 +131,7 @@ def test_results_replace_only_the_text_between_the_page_markers() -> None:
 
 
 @pytest.mark.parametrize(("seconds", "reached"), [(27, True), (27.2, False)])
-def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reached: bool) -> None:
+def test_command_benchmark_is_printed_but_not_written_to_the_page(*, seconds: float, reached: bool) -> None:
     commands = summarize_command_measurements(
         [
             {"way": SAM_COMMAND, "seconds": seconds, "processor_seconds": 8},
@@ -142,12 +141,10 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
     assert commands["reached"] is reached
     assert bool(render_analysis({"commands": commands})) is not reached
     run_details = {"commands": commands, "release": "0.9.0", "machine": "2 cores", "etcd": "3.6.17"}
-    ((marker, table),) = render_tables(summarize_growth_measurements([]) | run_details).items()
-    page = PAGE_FILE.read_text(encoding="utf-8")
-    before, _, after = replace_between_markers(page, table, marker).partition(COMMAND_TABLE_MARKER)
-    assert before == page.partition(COMMAND_TABLE_MARKER)[0] != page
+    assert render_tables(run_details) == {}
+    (table,) = render_comparisons(run_details)
     assert (
-        f"| `sam deploy` | 1 | {seconds:.1f} ({seconds:.1f} to {seconds:.1f}) | 8.0 (8.0 to 8.0) |" in after
+        f"| `sam deploy` | 1 | {seconds:.1f} ({seconds:.1f} to {seconds:.1f}) | 8.0 (8.0 to 8.0) |" in table
     )
 
 
@@ -219,15 +216,14 @@ def test_restore_with_a_key_is_compared_with_the_command_without_one() -> None:
             for way, (gap, seconds, cpu_seconds) in figures.items()
         ]
     )
-    tables = render_tables(
+    (table,) = render_comparisons(
         {"restores": restores, "release": "0.15.0", "machine": "2 cores", "etcd": "3.6.18"}
     )
-    assert tables[KEY_TABLE_MARKER][-1] == (
+    assert table[-1] == (
         "| 3 x 200 MB | 1 | 5.0 (5.0 to 5.0) | **1.25** | 22.0 (22.0 to 22.0) | **1.10** | 6.0 (6.0 to 6.0) |"
         " **2.00** |"
     )
     assert restores[0]["script_ratio"] == 2
-    assert KEY_TABLE_MARKER in PAGE_FILE.read_text(encoding="utf-8")
 
 
 def test_restore_profile_divides_the_whole_command_into_steps() -> None:

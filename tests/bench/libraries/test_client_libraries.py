@@ -8,13 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.figures.page import END_MARKER
-from bench.libraries.client_libraries import PAGE_FILE, TABLE_MARKER, main
+from bench.libraries.client_libraries import main
 from playground.host import tools
-
-
-def test_page_has_the_place_for_the_table() -> None:
-    assert END_MARKER in PAGE_FILE.read_text(encoding="utf-8").partition(TABLE_MARKER)[2]
 
 
 @pytest.mark.parametrize("option", ["--rounds=0", "--steps=8", "--libraries=cobol", "--directory="])

@@ -1,6 +1,6 @@
 """Run a real kube-apiserver and a service registry with short leases against a stack while it changes.
 
-With ``-s``, these tests print the figures of docs/contributing/benchmarks.md.
+With ``-s``, these tests print what the clients see, and the size of a Lease for docs/contributing/benchmarks.md.
 """
 
 from __future__ import annotations
