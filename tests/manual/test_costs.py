@@ -48,7 +48,7 @@ def test_automatic_replacement_alarms_are_counted_only_if_enabled() -> None:
 
 def test_readme_states_the_total_cost() -> None:
     total = sum(dollars for _, dollars in costs.estimate_costs(3))
-    assert f"about ${round(total, -1):.0f} a month" in (ROOT / "README.md").read_text()
+    assert f"about ${total:.0f} a month" in (ROOT / "README.md").read_text()
 
     small = sum(dollars for _, dollars in costs.estimate_costs(3, 0.02))
     assert f"${small:.0f} with Patroni's 20 MB" in (ROOT / "README.md").read_text()
