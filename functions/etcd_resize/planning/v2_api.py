@@ -78,6 +78,6 @@ def find_v2_crash_error(last_message: str) -> Refused | None:
     if "disallowed v2 WAL" in last_message:
         return Refused(
             "the cluster's log still has requests of the v2 API, which etcd 3.6 always rejects",
-            "see docs/guides/replacing.md",
+            "see docs/guides/upgrading-etcd.md#the-v2-api",
         )
     return None
