@@ -29,8 +29,9 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     """The first member is replaced too, and all old members leave in the same update."""
-    replace_commands, replace_all_commands = read_command_blocks("docs/guides/replacing.md")[
-        "Replacing members"
+    (replace_commands,) = read_command_blocks("docs/guides/replacing.md")["Replacing members"]
+    (replace_all_commands,) = read_command_blocks("docs/guides/replacing.md")[
+        "Change the instance type or the disk size"
     ]
     (replace_by_parameter_commands,) = read_command_blocks("docs/guides/deployment-tools.md")[
         "Replace members without etcd-resize"
