@@ -17,6 +17,8 @@ from playground.host.tools import ROOT
 PAGE_FILE = ROOT / "docs/reference/costs.md"
 CLUSTER_SIZES = (3, 5, 7)
 CROSS_REGION_GB_PRICE, NAT_GB_PRICE = 0.02, 0.045
+MAX_KMS_KEY_PRICE = costs.KMS_KEY_PRICE + 2 * costs.KMS_ROTATION_PRICE
+"""The monthly price of a key after its second rotation. Later rotations are free."""
 COPY_RETENTION_DAYS = 15
 """How long the lifecycle rule in snapshots.md keeps a copy, including a day as a noncurrent version."""
 HOURLY_COPIES_PRICE = (
@@ -41,10 +43,10 @@ prices other intervals, retentions and sizes.
 - With `SnapshotCopyBucket` in another region, copies that are kept for two weeks add ${HOURLY_COPIES_PRICE:.0f}.
 - If the snapshots reach S3 through a NAT gateway instead of an endpoint, they add \
 ${costs.HOURS_PER_MONTH * NAT_GB_PRICE:.0f}.
-- Each KMS key of your own costs ${costs.KMS_KEY_PRICE:.2f} a month. So does \
-[the key that a deleted stack leaves](../guides/deployment-tools.md#buckets-that-remain).
-- AWS rotates the stack's KMS keys each year. Each of a key's first two rotations adds \
-${costs.KMS_ROTATION_PRICE:.2f} a month.
+- A KMS key costs ${costs.KMS_KEY_PRICE:.0f} to ${MAX_KMS_KEY_PRICE:.0f} a month, \
+because each of its first two rotations adds ${costs.KMS_ROTATION_PRICE:.0f}. AWS rotates the stack's keys
+  each year, and the table has their first year's price. Each key of your own costs extra, and so does the key
+  of a deleted stack until you [purge it](../incidents/deleted-stack.md#purge).
 - Traffic between availability zones costs ${costs.CROSS_ZONE_GB_PRICE:.2f} per gigabyte. \
 This applies to each write, which etcd
   replicates to the other zones, and to each read by a client in another zone.

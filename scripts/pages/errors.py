@@ -29,15 +29,10 @@ An ellipsis (…) stands for text that varies. Add your `--stack` to each comman
 CLOSING_SECTION = """
 ## Checks before a deployment
 
-Before any instance is launched, the command refuses:
-
-- instances that exceed your vCPU quota, or whose type [your plan](../guides/aws-account.md#the-free-plan) does not
-  allow, except in a `repair`
-- invalid settings for a new stack
-- an instance type that a subnet's zone lacks, or a `Domain` that would hide other names in the VPC
-
-It warns if the image exceeds `VolumeSize`, in which case the stack enlarges new volumes. `sam` runs none of these
-checks, but `etcd-resize samconfig` warns of the same problems for a new stack.
+Before any instance is launched, the command checks your vCPU quota,
+[your plan](../guides/aws-account.md#the-free-plan), the instance type's zones and architecture, a new stack's
+settings, and whether `Domain` would hide other names in the VPC. `sam` runs none of these checks, but
+`etcd-resize samconfig` warns of such problems for a new stack.
 """
 
 
