@@ -374,6 +374,25 @@ def test_older_certificate_raises_the_alarm_until_it_is_revoked_or_has_expired()
     assert (collect_warnings(world), is_expiry_alarm_firing(world)) == ({}, False)
 
 
+def test_certificate_that_the_last_release_has_renewed_gives_a_warning_and_no_alarm() -> None:
+    world = TlsCluster(1)
+    invoke_action(world, "add", "orders")
+    world.advance_and_renew(1067 * DAY_SECONDS)
+    for name in ("orders", "shared"):
+        invoke_action(world, "renew", name)
+    assert is_expiry_alarm_firing(world)
+
+    registry = world.bucket.read_client_certificate_registry(STATE_PREFIX)
+    unmarked = tuple(replace(issued, alarms_after_renewal=False) for issued in registry.certificates)
+    world.bucket.write_client_certificate_registry(STATE_PREFIX, ClientRegistry(unmarked))
+    warnings = {"an older certificate that orders may still use expires in 28 days": ""}
+    assert (collect_warnings(world), is_expiry_alarm_firing(world)) == (warnings, False)
+
+    # The next renewal concerns only the certificate that it replaces.
+    invoke_action(world, "renew", "orders")
+    assert (collect_warnings(world), is_expiry_alarm_firing(world)) == (warnings, False)
+
+
 def test_no_warning_advises_revoking_the_only_certificate_that_works() -> None:
     older = IssuedCertificate("orders", "a", 10 * DAY_SECONDS, (1,))
     untrusted = IssuedCertificate("orders", "b", 1000 * DAY_SECONDS, (2, 1))
