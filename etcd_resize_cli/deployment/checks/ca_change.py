@@ -35,7 +35,7 @@ def check_new_authorities(
     with denials.skip_on_error("check the change of TlsAuthorities in advance", CommandError):
         stack = get_stack(account, name)
         listing = send_request(account, stack, ListCertificates(stack.state_prefix))
-        history = CaHistory(trusted, used=listing.get("Authorities", ()))
+        history = CaHistory(trusted, used=listing.get("Authorities", ()), signers=listing.get("Signers", ()))
         clients = ClientRegistry(tuple(listing["Certificates"]))
 
         try:

@@ -24,6 +24,9 @@ from etcd_resize.model.formats.serialization import from_dict, to_dict
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.planning.access.ca_change import CaHistory, check_is_single_step
 
+NEVER_SIGNED_KEY = "never_signed"
+"""The field of the CA document that lists the CAs which have never signed. Release 0.20 neither writes nor keeps it."""
+
 
 def ensure_authorities(authority: CertificateAuthority) -> None:
     """Create any missing CAs, and record which CAs the cluster trusts, as set by the parameter TlsAuthorities.
@@ -51,6 +54,7 @@ def ensure_authorities(authority: CertificateAuthority) -> None:
             if record
             else {}
         )
+        signers = {*(list_signers(record) if record else ()), numbers[0]}
         for number in numbers:
             if str(number) not in authorities:
                 new = pki.create_ca(authority.cluster, authority.clock.time(), number)
@@ -58,6 +62,8 @@ def ensure_authorities(authority: CertificateAuthority) -> None:
 
         # In the stored form of every release, the signing CA is also at the top level.
         document = {**authorities[str(numbers[0])], "authorities": authorities, "trusted": numbers}
+        if never_signed := sorted(set(list_ca_numbers(document)) - signers):
+            document[NEVER_SIGNED_KEY] = never_signed
         if trusted == numbers and CRL_CUTOFF_KEY in record:  # The CAs are inherited.
             document[CRL_CUTOFF_KEY] = record[CRL_CUTOFF_KEY]
         # This refuses an order in which an expired CA would sign.
@@ -79,12 +85,20 @@ def read_ca_history(authority: CertificateAuthority, trusted_by_members: Sequenc
     else:
         return None
 
-    return CaHistory(document.get("trusted", [1]), list_ca_numbers(document), trusted_by_members)
+    return CaHistory(
+        document.get("trusted", [1]), list_ca_numbers(document), trusted_by_members, list_signers(document)
+    )
 
 
 def list_ca_numbers(document: Mapping[str, Any]) -> list[int]:
     """Return the numbers of all CAs in a CA document, including those that are no longer trusted."""
     return sorted(map(int, document.get("authorities", [1])))
+
+
+def list_signers(document: Mapping[str, Any]) -> list[int]:
+    """Return the numbers of the CAs in a CA document that may have signed certificates at some time."""
+    never_signed = document.get(NEVER_SIGNED_KEY, ())
+    return [number for number in list_ca_numbers(document) if number not in never_signed]
 
 
 def import_adopted_authority(authority: CertificateAuthority) -> None:

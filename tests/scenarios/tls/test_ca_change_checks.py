@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import pytest
 
+from etcd_resize.certificates.importing import NEVER_SIGNED_KEY
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.resources.settings import validation
 from tests.support.account.simulated_cluster import SimulatedCluster
@@ -108,6 +110,10 @@ def test_finished_step_is_rolled_back_and_blocks_no_later_update(step: int) -> N
     assert world.stack().state.authorities == trusted
     world.resize(2)
 
+    invoke_action(world, "renew", "orders")
+    assert not preview(world, STEPS[step])
+    deploy_steps(world, STEPS[step])
+
 
 def test_rollback_may_lock_out_a_client() -> None:
     world = create_cluster("1,2", "2,1")
@@ -145,6 +151,26 @@ def test_stack_that_has_gone_back_works_and_is_offered_an_unused_number(
 
     assert preview(world, "1").endswith("the next unused number, 4")
     assert world.deploy(2, TlsAuthorities="1").reason.endswith("the next unused number, 4")
+
+
+@pytest.mark.parametrize("release", ["current", "previous"])
+def test_newer_authority_that_has_signed_is_retired_once_the_members_drop_it(
+    release: str,
+) -> None:
+    world = create_cluster("1,2", "2,1", "1,2", "1,3", "1")
+    if release == "previous":
+        document = json.loads(read_ca_document(world))
+        del document[NEVER_SIGNED_KEY]
+        world.bucket.key_store["etcd/pki/authority"] = json.dumps(document).encode()
+    refusal = (
+        "the certificate authority 2 is retired, and is never trusted again: set TlsAuthorities=1."
+        " For a new authority, use the next unused number, 4"
+    )
+
+    assert refusal in preview(world, "1,2")
+    assert world.deploy(1, TlsAuthorities="1,2").reason == refusal
+
+    deploy_steps(world, "1,4", "4,1", "4")
 
 
 @pytest.mark.parametrize("step", ["2,1", "2"])

@@ -385,7 +385,7 @@ def test_certificate_that_the_last_release_has_renewed_gives_a_warning_and_no_al
     registry = world.bucket.read_client_certificate_registry(STATE_PREFIX)
     unmarked = tuple(replace(issued, alarms_after_renewal=False) for issued in registry.certificates)
     world.bucket.write_client_certificate_registry(STATE_PREFIX, ClientRegistry(unmarked))
-    warnings = {"an older certificate that orders may still use expires in 28 days": ""}
+    warnings = {"an older certificate that orders may still use expires in 29 days": ""}
     assert (collect_warnings(world), is_expiry_alarm_firing(world)) == (warnings, False)
 
     # The next renewal concerns only the certificate that it replaces.

@@ -137,7 +137,8 @@ def test_advice_for_a_stack_that_has_gone_back_leads_to_an_unused_number(
             world.resize(1, TlsAuthorities=step)
 
     (warning,) = list_warnings(world)
-    assert "has had the authority 2 before, choose a number that it has never used" in warning.remedy
+    assert warning.command == "etcd-resize deploy TlsAuthorities=1,2"
+    assert world.deploy(1, TlsAuthorities="1,2").reason.endswith("use the next unused number, 3")
 
     world.resize(1, TlsAuthorities="1,3")
     assert follow_warnings(world) == ["3,1", "3"]

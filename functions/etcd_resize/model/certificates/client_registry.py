@@ -30,8 +30,8 @@ class IssuedCertificate:
     """The secret in Secrets Manager that holds the certificate, or empty if it was written to a directory."""
     revoked: bool = False
     alarms_after_renewal: bool = False
-    """Whether the expiry of this certificate fires the alarm although it has been renewed. A renewal sets this, unless
-    release 0.20 has made it, whose renewals ended the alarm. That release drops the field when it writes the registry."""
+    """Whether the expiry of this certificate fires the alarm although it has been renewed. Each renewal sets this.
+    In release 0.20, a renewal ended the alarm. That release neither writes nor keeps the field."""
 
 
 @json_keys(members_missing_crl="uninformed", crl_copy_pending="uncopied")

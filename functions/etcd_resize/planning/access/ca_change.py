@@ -24,13 +24,19 @@ class CaHistory:
     are unknown."""
     trusted_by_members: Sequence[int] = ()
     """The CAs of the last step that all members have finished, if they are known."""
+    signers: Collection[int] = ()
+    """The CAs that may have signed certificates at some time."""
 
-    @property
-    def oldest_trusted(self) -> int:
-        """Return the lowest number that is not retired. A CA is retired only once the members have dropped it."""
+    def is_retired(self, number: int) -> bool:
+        """Return whether the members have dropped a CA that has signed, or that a newer one has replaced.
+
+        The rollback of a first step drops a newer CA that has signed nothing, so that step can be retried.
+        """
         # A state that is new, or was rebuilt, has a default instead of the members' CAs.
         is_previous_step = self.trusted[0] in self.trusted_by_members
-        return min((*self.trusted, *self.trusted_by_members) if is_previous_step else self.trusted)
+        in_use = (*self.trusted, *self.trusted_by_members) if is_previous_step else self.trusted
+
+        return number not in in_use and (number in self.signers or number < min(in_use))
 
     @property
     def next_unused(self) -> int:
@@ -66,16 +72,15 @@ def check_is_single_step(trusted: Sequence[int], requested: Sequence[int]) -> No
 
 
 def _check_no_ca_is_retired(history: CaHistory, requested: Sequence[int]) -> None:
-    """Raise Refused if the members would trust a CA that a newer one has replaced, maybe because of a leak."""
-    oldest_requested = min(requested)
-    if oldest_requested < history.oldest_trusted:
+    """Raise Refused if the members would trust a CA that another one has replaced, maybe because of a leak."""
+    if retired := [number for number in requested if history.is_retired(number)]:
         new_number = (
             f"the next unused number, {history.next_unused}"
             if history.used
             else "a number that was never used"
         )
         raise Refused(
-            f"the certificate authority {oldest_requested} is retired, and is never trusted again",
+            f"the certificate authority {min(retired)} is retired, and is never trusted again",
             f"set TlsAuthorities={_format_numbers(history.trusted)}. For a new authority, use {new_number}",
         )
 

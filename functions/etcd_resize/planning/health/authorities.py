@@ -52,11 +52,8 @@ def find_expiring_ca_warning(
     elif others:
         step = f"update all clients, and run {deploy}{others[0]},{signer}"
     else:
-        # Only the provider function can read which numbers were used, and 0.20 let a stack go back to a lower one.
-        step = (
-            f"no certificate outlives it, so change it. If the stack has had the authority {signer + 1} before,"
-            " choose a number that it has never used"
-        )
+        # Only the provider function can read which numbers are retired. It refuses those, and names an unused one.
+        step = "no certificate outlives it, so change it"
         command = f"{deploy}{signer},{signer + 1}"
 
     text = f"{subject} {'expires' if expires > now else 'expired'} on {format_date(expires)}"
