@@ -16,9 +16,10 @@ from etcd_resize.etcd.client import create_client
 from etcd_resize.model.formats.serialization import from_dict, to_json
 from etcd_resize.model.records import State
 from etcd_resize.model.replacement import AutomaticRestart, Outages
+from etcd_resize.planning.access.clients import DAY_SECONDS
 from etcd_resize.planning.recovery.phases import Observation, enter_stopping
 from etcd_resize.planning.recovery.plans import SurvivingMembers
-from etcd_resize_cli.cloud.iam.roles import ROLE_STACK_NAME
+from etcd_resize_cli.cloud.iam.roles import ROLE_STACK_NAME, format_role_stack_name
 from playground.client.account import DeploymentResult
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
@@ -297,6 +298,116 @@ def test_update_and_its_rollback_touch_no_instance_or_interface_of_a_blue_and_a_
     world.delete()
 
 
+def list_fired_alarms(world: World, address: str) -> list[str]:
+    """Evaluate the alarms, and return the subject of each email that says that one has fired."""
+    world.playground.client("cloudwatch").describe_alarms()  # This evaluates the alarms at once.
+    subjects = (email["subject"] for email in read_emails(world.playground, address))
+    return [subject for subject in subjects if subject.startswith("ALARM")]
+
+
+def collect_health_metrics(world: World) -> set[str]:
+    """Run the health check, and return the names of all metrics that it has ever published.
+
+    Apart from its heartbeat, it publishes only the values that breach an alarm. A new name therefore reveals an alarm
+    that would need several minutes to fire.
+    """
+    world.playground.invoke_function(world.stack, "Watch/ClusterHealth")
+    metrics = world.playground.client("cloudwatch").list_metrics(Namespace="EtcdResize")["Metrics"]
+
+    return {
+        metric["MetricName"]
+        for metric in metrics
+        if any(dimension["Value"] == world.stack for dimension in metric["Dimensions"])
+    }
+
+
+def shorten_first_certificate(world: World, name: str) -> None:
+    """Record that the first certificate of an application expires in ten days."""
+    s3, bucket = world.playground.client("s3"), world.playground.get_outputs(world.stack)["SnapshotsBucket"]
+    location = {"Bucket": bucket, "Key": f"{world.stack}/stacks/{world.stack}/clients.json"}
+    registry = json.load(s3.get_object(**location)["Body"])
+
+    first = next(issued for issued in registry["certificates"] if issued["name"] == name)
+    first["expires"] = time.time() + 10 * DAY_SECONDS
+
+    s3.put_object(**location, Body=json.dumps(registry).encode())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("stack_name", "prefix"),
+    [("etcd-former", "etcd"), ("unlimited", ""), ("roleless", None)],
+    ids=["default role", "whole-account role", "no role"],
+)
+def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
+    release: BuiltRelease,
+    new_world: NewWorld,
+    request: pytest.FixtureRequest,
+    tmp_path: Path,
+    stack_name: str,
+    prefix: str | None,
+) -> None:
+    """The last release's command creates the role, and renews a certificate that expires soon."""
+    playground, world = release.playground, new_world(release.playground, stack_name)
+    shell, address = DocShell(world, tmp_path / "shell"), f"{stack_name}@example.com"
+    released = install_released_command(release, tmp_path / "released")
+    parameters = {**world.timeout_parameters, "ClusterName": stack_name, "ClusterSize": "1"}
+    parameters["AlarmEmail"] = address
+    has_role = prefix is not None
+
+    if prefix is not None:
+        role_options = f"--prefix {prefix}" if prefix else "--whole-account"
+        shell.run_verbatim([f"{released} role {role_options}"])
+        request.addfinalizer(lambda: shell.run_verbatim([f"etcd-resize role {role_options} --delete"]))
+        request.addfinalizer(world.tear_down)
+
+        role_outputs = playground.get_outputs(format_role_stack_name(prefix))
+        parameters["PermissionsBoundary"] = role_outputs["PermissionsBoundary"]
+
+    # The last release's default role cannot tag a new KMS key, so the stack gets its role after the creation.
+    deployment = playground.deploy(stack_name, parameters, template=release.template)
+    assert deployment.ok, deployment.reason
+    if has_role:
+        playground.start_stack_update(stack_name, {"LogRetentionDays": "7"}, RoleARN=role_outputs["RoleArn"])
+        assert playground.wait_for_stack_operation(stack_name) == "UPDATE_COMPLETE"
+
+    open_newest_link(playground, address)
+    put_key(world, b"kept")
+    for arguments in ("snapshot", "client add orders", "client renew orders"):
+        shell.run_verbatim([f"{released} --stack {stack_name} {arguments}"])
+    shorten_first_certificate(world, "orders")
+
+    role = (playground.describe_stack(stack_name) or {}).get("RoleARN")
+    assert bool(role) == has_role
+    machines, members = world.fingerprint_machines(), world.describe_members_by_id()
+    metrics = collect_health_metrics(world)
+    assert "HasLeader" in metrics
+
+    def assert_cluster_is_untouched(status: str) -> None:
+        assert (world.status, (playground.describe_stack(stack_name) or {}).get("RoleARN")) == (status, role)
+        assert (world.fingerprint_machines(), world.describe_members_by_id()) == (machines, members)
+        assert read_test_keys(world) == {b"kept"}
+        assert collect_health_metrics(world) == metrics
+        assert [name for name in list_fired_alarms(world, address) if "FailedResizeAlarm" not in name] == []
+
+    with world.inject_fault("alarms"):
+        if has_role:
+            shell.run_commands([f"etcd-resize role --stack {stack_name}"])
+        update = "etcd-resize deploy --yes" if has_role else "sam deploy --no-confirm-changeset"
+
+        with world.inject_fault("lose", "Update Custom::EtcdCluster"):
+            shell.run_commands([f"! {update}"])
+        assert_cluster_is_untouched("UPDATE_ROLLBACK_COMPLETE")
+
+        shell.run_commands([update])
+        assert_cluster_is_untouched("UPDATE_COMPLETE")
+
+    status = " ".join(shell.run_commands(["etcd-resize status || true"]).split())
+    assert "an older certificate that orders may still use expires in 10 days" in status
+    assert "an older release has made" not in status
+    assert playground.get_outputs(stack_name)["Outdated"] == "none"
+
+
 def exercise_command(shell: DocShell, world: World) -> None:
     """Check, resize and restore a stack, and issue a certificate."""
 
@@ -313,6 +424,14 @@ def exercise_command(shell: DocShell, world: World) -> None:
     run("resize 2")
     assert try_credentials_on_each_member(read_issued_credentials(shell, "orders"), world) == [True, True]
     assert "2 of 2 members are healthy" in run("status")
+
+    checklist = json.loads(run("status --checklist --json || test $? = 1"))
+    states = {item["name"]: item["state"] for item in checklist["items"]}
+    assert "open" in states.values()
+    assert "unknown" not in states.values(), checklist
+
+    refusal = shell.run_commands(["! etcd-resize logs --changes"])
+    assert "do not log their changes" in " ".join(refusal.split())
 
 
 @pytest.mark.long
@@ -557,11 +676,6 @@ def test_update_and_rollback_keep_the_email_subscription_and_fire_no_alarm(
     open_newest_link(playground, address)
     machines = world.fingerprint_machines()
 
-    def list_alarm_subjects() -> list[str]:
-        playground.client("cloudwatch").describe_alarms()  # This evaluates the alarms at once.
-        subjects = (email["subject"] for email in read_emails(playground, address))
-        return [subject for subject in subjects if subject.startswith("ALARM")]
-
     with world.inject_fault("alarms"):
         with world.inject_fault("lose", "Update Custom::EtcdCluster"):
             failed = playground.deploy(world.stack, {"ClusterSize": "1", "StabilizationSeconds": "3"})
@@ -569,7 +683,7 @@ def test_update_and_rollback_keep_the_email_subscription_and_fire_no_alarm(
         updated = playground.deploy(world.stack, {"ClusterSize": "1"})
         assert updated.ok, updated.reason
         playground.invoke_function(world.stack, "Watch/ClusterHealth")
-        assert (list_alarm_subjects(), world.fingerprint_machines()) == ([], machines)
+        assert (list_fired_alarms(world, address), world.fingerprint_machines()) == ([], machines)
         assert sum("token" in email for email in read_emails(playground, address)) == 1
 
         # A cluster of one member restarts nothing, so the test stores the record of a restart.
@@ -580,7 +694,7 @@ def test_update_and_rollback_keep_the_email_subscription_and_fire_no_alarm(
             Body=to_json(Outages(restarts=(restart,))).encode(),
         )
         playground.invoke_function(world.stack, "Watch/ClusterHealth")
-        (subject,) = list_alarm_subjects()
+        (subject,) = list_fired_alarms(world, address)
         assert "AutomaticRestartAlarm" in subject
 
     status = shell.run_commands(["etcd-resize status"])
