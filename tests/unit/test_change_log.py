@@ -16,6 +16,7 @@ from etcd_resize.model import plan
 from etcd_resize.model.certificates import certificate_operations as certificates
 from etcd_resize.model.change_record import LOGGING_FUNCTIONS, parse_change_record
 from etcd_resize.model.formats.operation import FunctionOperation
+from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.health.divergence import IsolationRequest
 from etcd_resize.model.maintenance import maintenance_operations as maintenance
@@ -23,7 +24,10 @@ from etcd_resize.model.recovery import prefix_restore
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning import change_descriptions as descriptions
 from etcd_resize.planning.change_descriptions import Change
+from tests.support.fakes.services.restore_source import SNAPSHOT_URI, BucketWithSnapshot
 from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.sweep.stack import SweptCluster
+from tests.support.sweep.worlds import situations
 
 ARN = "arn:aws:sts::123456789012:assumed-role/on-call/ana@example.com"
 STACK = "etcd/stacks/etcd"
@@ -224,6 +228,26 @@ def test_resize_lists_its_members(read_lines: Lines) -> None:
         ("add member", "etcd-2", "done", "CloudFormation"),
         ("remove member", "etcd-2", "done", "CloudFormation"),
     ]
+
+
+def test_creation_from_a_snapshot_names_the_snapshot_once(read_lines: Lines) -> None:
+    world = FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=BucketWithSnapshot())
+
+    handle_event("resize", STACK_EVENT, lambda: world.create_cluster(3) and None)
+
+    restores = [line for line in read_lines() if "restore" in line[0]]
+    assert restores == [("request restore", get_file_name(SNAPSHOT_URI), "done", "CloudFormation")]
+
+
+def test_repair_on_new_instances_names_the_snapshot_that_it_has_chosen(read_lines: Lines) -> None:
+    account = SweptCluster(situations.leave_only_snapshots()).account
+
+    terminal = account.run("etcd-resize repair --yes")
+
+    ((action, snapshot_name, outcome, _),) = [line for line in read_lines() if "restore" in line[0]]
+    assert (terminal.exit_status, action, outcome) == (0, "request restore", "done")
+    assert f"/snapshots/{snapshot_name}" in terminal.output
+    assert snapshot_name.endswith(".db")
 
 
 def test_refused_update_has_a_line_and_one_that_lambda_retries_has_none(read_lines: Lines) -> None:

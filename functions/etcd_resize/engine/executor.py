@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 
+from etcd_resize import change_log
 from etcd_resize.certificates import issuing, revocation
 from etcd_resize.cloudformation.properties import ClusterProperties
 from etcd_resize.cloudformation.request import Request
@@ -31,6 +32,7 @@ from etcd_resize.instance.agent import (
     build_stop_command,
 )
 from etcd_resize.model.aws.stack_description import build_cluster_token
+from etcd_resize.model.change_record import Outcome
 from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.instance_status import InstanceStatus
 from etcd_resize.model.membership import Member
@@ -49,6 +51,8 @@ from etcd_resize.model.plan import (
     UnprotectInstance,
 )
 from etcd_resize.model.records import ManagedMember, RecoveryRecord
+from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.change_descriptions import describe_snapshot_restore
 from etcd_resize.planning.rules import Progress
 
 logger = logging.getLogger(__name__)
@@ -298,6 +302,9 @@ class StepExecutor:
         command = build_join_command(step.initial_cluster, step.state, pem, restore, token)
         self.stack.send_agent_command_unless_overtaken(desired.identity, command)
 
+        if step.state == "new" and (snapshot := self._get_snapshot_to_restore(state.recovery)):
+            change_log.log_change(describe_snapshot_restore(snapshot.uri), Outcome.DONE)
+
     def _issue_member_certificate_with_crl(self, managed: ManagedMember) -> tuple[ManagedMember, str]:
         """Sign a new TLS certificate for the member, to be sent with the next command to its instance.
 
@@ -323,7 +330,7 @@ class StepExecutor:
         Both go into the join command. The source is a snapshot's presigned URL or the instance's own data, and is
         empty for an empty cluster. The token is empty unless this is a recovery.
         """
-        snapshot = recovery.snapshot
+        snapshot = self._get_snapshot_to_restore(recovery)
         token = ""
         bump = ""
 
@@ -331,8 +338,6 @@ class StepExecutor:
         if recovery.number:
             token = build_cluster_token(self.stack.cluster, self.request.stack_id, recovery.number)
             bump = f" {recovery.revision_bump}"
-        else:
-            snapshot = self.stack.stored_settings.restore_snapshot
 
         if snapshot:
             return (
@@ -340,6 +345,10 @@ class StepExecutor:
                 token,
             )
         return f"{OWN_DATA_SOURCE}{bump}" if recovery.number else "", token
+
+    def _get_snapshot_to_restore(self, recovery: RecoveryRecord) -> RestoreSnapshot | None:
+        """Return the snapshot from which the first member starts a new cluster, if it starts from one."""
+        return recovery.snapshot if recovery.number else self.stack.stored_settings.restore_snapshot
 
     def send_stop_command_with_new_certificate(self, step: StopEtcd) -> None:
         """Tell a member's instance to stop etcd.

@@ -197,6 +197,11 @@ def _describe_recovery(request: RecoveryRequest, response: Mapping[str, Any]) ->
     return Change(action, _get_file_name(request.snapshot))
 
 
+def describe_snapshot_restore(uri: str) -> Change:
+    """Describe the command that starts a cluster from a snapshot. The request of a creation or a repair names none."""
+    return Change("request restore", _get_file_name(uri))
+
+
 def _describe_prefix_restore(request: prefix_restore.WriteKeys, response: Mapping[str, Any]) -> Change | None:
     """Describe only the first and the last of the requests that write keys, and any that fails."""
     if "Progress" not in response:
