@@ -21,6 +21,7 @@ from tests.support.account.fake_account import FakeAccount
 from tests.support.account.late_answers import confirm_late, read_late_refusal
 from tests.support.account.services.secrets_manager import SecretsManagerService
 from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.account.terminal import Terminal
 from tests.support.fakes.builders.described_stack import STACK
 from tests.support.fakes.recovery.recovery_steps import create_stack
 from tests.support.fakes.stacks.certificates import invoke_action
@@ -253,10 +254,13 @@ def test_removed_user_can_get_a_certificate_in_its_secret_and_keeps_it_afterward
         terminal.check_exit_status()
         contents.append(account.secretsmanager.secrets["db"])
 
+        # Without jq, the printed command would also show the private key.
+        has_key = "client-key.pem" in contents[-1]
+        assert ("| jq -r .password" in terminal.stderr) == has_key
+
     with_certificate, last = map(json.loads, contents[1:])
     assert with_certificate["password"] == function.changes[1]["password"]
     assert last == with_certificate | {"password": function.changes[2]["password"]}
-    assert "| jq -r .password" in terminal.stderr
 
 
 @pytest.mark.usefixtures("manager")
@@ -309,6 +313,17 @@ def test_authentication_is_not_enabled_if_it_would_lock_out_more_than_was_shown(
     refusal = read_late_refusal(account, "etcd-resize user enable-auth", lambda: listing.update(change))
 
     assert message in refusal
+    assert "enable-auth" not in [request["action"] for request in requests]
+
+
+@pytest.mark.usefixtures("manager")
+def test_whatever_authentication_would_lock_out_is_shown_before_the_question(account: FakeAccount) -> None:
+    requests = add_maintenance_function(account, LISTING | {"LockedOut": ["billing has no user"]})
+
+    terminal = account.run("etcd-resize user enable-auth", Terminal(lambda _: "no"))
+
+    assert "billing has no user" in terminal.stdout
+    assert "/old/" in terminal.stdout
     assert "enable-auth" not in [request["action"] for request in requests]
 
 

@@ -118,6 +118,28 @@ def test_replaced_keys_are_removed_but_not_what_the_user_has_added_or_imported(
     assert [*account.buckets] == ["added"]
 
 
+def test_bucket_and_key_that_a_custom_resource_has_looked_up_stay(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    old.stack.add_event("SnapshotKey", ResourceRecord("Custom::Lookup", "users-key"))
+    old.stack.add_event("Snapshots", ResourceRecord("Custom::Lookup", "users-bucket"))
+    account.keys["users-key"] = KeyRecord()
+    account.buckets["users-bucket"] = BucketRecord({"aws:cloudformation:stack-id": old.stack.id})
+
+    assert account.run(PURGE).exit_status == 0
+    assert account.list_usable_keys() == ["users-key"]
+    assert [*account.buckets] == ["users-bucket"]
+
+
+def test_deleted_buckets_that_s3_still_lists_keep_no_key(account: PurgeableAccount, old: Leftovers) -> None:
+    del account.buckets[old.bucket]
+    names = [old.bucket, "etcd-snapshots-forgotten", "photos"]
+    account.responses["list_buckets"] = {"Buckets": [{"Name": name} for name in names]}
+
+    assert account.run(PURGE).exit_status == 0
+    assert account.list_usable_keys() == []
+
+
 def test_empty_bucket_of_a_failed_creation_is_removed(account: PurgeableAccount, old: Leftovers) -> None:
     account.buckets[old.bucket].versions.clear()
     assert account.run("etcd-resize purge").exit_status == 0
@@ -197,6 +219,25 @@ def test_key_of_the_user_gets_no_command_while_a_bucket_stays(account: Purgeable
 
     assert f"key/users-key, which the bucket {old.bucket} may need" in listing
     assert "schedule-key-deletion" not in listing
+
+
+def test_bucket_and_key_that_stay_get_no_command_although_another_deleted_stack_has_used_them(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    account.add_cluster(SnapshotKeyArn=old.key_arn, SnapshotCopyBucket=old.bucket)
+    account.keys[old.key].aliases = ("alias/shared",)
+
+    assert "schedule-key-deletion" not in account.run(f"{PURGE} --dry-run").stdout
+
+    account.buckets[old.bucket].has_object_lock = True
+    assert "    aws " not in account.run(f"{PURGE} --dry-run").stdout
+
+
+def test_secret_that_another_template_has_named_gets_no_command(account: PurgeableAccount) -> None:
+    old = account.add_cluster(EtcdPasswordSecret="app/password")
+    old.stack.template = {"Resources": {"Snapshots": {"Type": "AWS::S3::Bucket"}}}
+
+    assert "delete-secret" not in run_without_change(account).stdout
 
 
 # --- What stays ---
@@ -374,6 +415,17 @@ def test_failed_call_leaves_everything(
     terminal = run_without_change(account)
     assert terminal.exit_status == 1
     assert "administrator" in terminal.stderr
+
+
+@pytest.mark.parametrize("removed", ["buckets", "keys"])
+def test_purge_fails_if_an_unreadable_stack_keeps_the_last_resource(
+    account: PurgeableAccount, old: Leftovers, removed: str
+) -> None:
+    getattr(account, removed).clear()
+    account.cloudformation.add_stack("app")
+    account.responses["list_stack_resources"] = ACCESS_DENIED
+
+    assert run_without_change(account).exit_status == 1
 
 
 @pytest.mark.parametrize(

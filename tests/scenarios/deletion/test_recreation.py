@@ -31,6 +31,7 @@ def build_deleted_stack(name: str, restore_from: str = "") -> DeletedStack:
 
 FIRST = build_deleted_stack("first")
 SECOND = build_deleted_stack("second", JANUARY)
+THIRD = build_deleted_stack("third", FEBRUARY)
 
 
 @dataclass
@@ -61,8 +62,8 @@ def read_confirmation_from_refusal(restore_from: str, *deleted: DeletedStack) ->
 
 @pytest.mark.parametrize(
     "deleted",
-    [(SECOND, FIRST), (SECOND,), (build_deleted_stack("third", FEBRUARY), SECOND, FIRST)],
-    ids=["second deletion", "first stack is forgotten", "another restore in between"],
+    [(SECOND, FIRST), (SECOND,), (THIRD, SECOND, FIRST), (THIRD, SECOND)],
+    ids=["second deletion", "first stack is forgotten", "another restore in between", "both"],
 )
 def test_leftover_snapshot_is_refused_until_it_is_confirmed(deleted: tuple[DeletedStack, ...]) -> None:
     confirmed = read_confirmation_from_refusal(JANUARY, *deleted)
@@ -81,6 +82,13 @@ def test_leftover_is_recognized_in_a_bucket_of_any_name(uri: str, bucket: str) -
     deleted = (build_deleted_stack("second", uri), DeletedStack(FIRST.id, bucket=bucket))
 
     assert read_confirmation_from_refusal(uri, *deleted).startswith(uri)
+
+
+def test_leftover_copy_is_refused_although_another_account_owns_its_bucket() -> None:
+    uri = f"s3://copies/000000000000/eu-west-1/{KEY}"
+
+    with pytest.raises(Refused, match="may have left newer data"):
+        create_stack(uri, build_deleted_stack("second", uri), is_foreign=True)
 
 
 def test_confirmation_expires_with_the_next_deletion() -> None:

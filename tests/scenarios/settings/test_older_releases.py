@@ -17,6 +17,7 @@ from etcd_resize.model.previous_release import (
     PREVIOUS_RELEASE_COMMIT,
     PREVIOUS_RELEASE_NAME,
 )
+from etcd_resize.resources.settings import handler
 from scripts.history import RELEASED_COMMITS
 from scripts.release import read_version
 from tests.support.fakes.builders import events
@@ -95,6 +96,39 @@ def test_direct_update_is_refused_if_the_stored_settings_are_lost() -> None:
 
     with pytest.raises(Refused, match=REFUSAL):
         world.send_settings_event(Release=CURRENT)
+
+
+def test_stored_settings_of_another_stack_allow_no_direct_update() -> None:
+    world = create_stack("0.18.0")
+    stored = world.bucket.kept_settings[events.STATE_PREFIX]
+    properties = tuple((dict(stored.properties) | {"Release": CURRENT}).items())
+    world.bucket.kept_settings[events.STATE_PREFIX] = replace(
+        stored, stack_id=f"{events.STACK_ID}1", properties=properties
+    )
+
+    with pytest.raises(Refused, match=REFUSAL):
+        world.send_settings_event(Release=CURRENT)
+
+
+def test_downgrade_is_not_taken_for_the_rollback_of_a_direct_update() -> None:
+    world = create_stack(CURRENT)
+
+    with pytest.raises(Refused, match="update your checkout"):
+        world.send_settings_event(Release="0.19.0")
+
+
+def test_downgrade_that_old_functions_have_accepted_can_be_taken_back(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_stack(CURRENT)
+    with monkeypatch.context() as old_functions:
+        old_functions.setattr(handler, "check_no_etcd_resize_downgrade", lambda *_: None)
+        world.send_settings_event(Release="0.19.0")
+
+    world.send_settings_event(Release=CURRENT)
+
+    stored = world.bucket.kept_settings[events.STATE_PREFIX]
+    assert dict(stored.properties)["Release"] == CURRENT
 
 
 @pytest.mark.parametrize("release", [PREVIOUS, f"{PREVIOUS_RELEASE_NAME}.1"])

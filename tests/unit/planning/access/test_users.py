@@ -100,6 +100,15 @@ def test_each_prefix_is_granted_once_with_its_own_permission() -> None:
     assert others == ["orders"]
 
 
+def test_administrator_gets_only_the_role_root() -> None:
+    calls, _ = plan_add_user("admin", None, "secret", EXISTING_USERS, ROLES, RESERVED_NAMES)
+
+    assert calls == [
+        ("UserAdd", {"name": "admin", "password": "secret"}),
+        ("UserGrantRole", {"user": "admin", "role": "root"}),
+    ]
+
+
 def test_second_prefix_cannot_take_the_keys_of_another_user() -> None:
     access = parse_prefix_access(["/a/", "/service/orders/"], [])
 
@@ -118,6 +127,27 @@ def test_range_that_another_role_makes_writable_is_not_listed_as_read_only() -> 
     account = UserAccount("app", (), ((b"/a/", b"/a0"),), ((b"/a/b/", b"/a/b0"), (b"/c/", b"/c0")))
 
     assert account.access_description == "/a/, /c/ (read-only)"
+
+
+@pytest.mark.parametrize(
+    ("read_only", "description"),
+    [((b"a", b"d"), "a to d"), ((b"d", b"z"), "d to z")],
+    ids=["before", "after"],
+)
+def test_read_only_range_that_reaches_beyond_a_writable_one_is_listed(
+    read_only: tuple[bytes, bytes], description: str
+) -> None:
+    account = UserAccount("app", (), ((b"c", b"x"),), (read_only,))
+
+    assert account.access_description == f"c to x, {description} (read-only)"
+
+
+def test_permission_without_a_type_is_read_only() -> None:
+    permission = {"key": b64encode(b"/a/").decode(), "rangeEnd": b64encode(b"/a0").decode()}
+
+    (account,) = parse_accounts(["app"], ["reader"], [{"roles": ["reader"]}, {"perm": [permission]}])
+
+    assert (account.writable_ranges, account.read_only_ranges) == ((), ((b"/a/", b"/a0"),))
 
 
 def test_unowned_key_ranges_are_gaps_between_user_prefixes() -> None:
