@@ -8,6 +8,7 @@ import shlex
 import pytest
 
 from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.iam.bucket_grants import find_folder_obstacle
 from etcd_resize_cli.cloud.iam.operator_policies import build_prefix_role_policy
 from etcd_resize_cli.cloud.iam.role_prefixes import RoleReach
 from etcd_resize_cli.repair.restore.snapshot_copies import find_snapshot_and_build_new_stack_parameters
@@ -105,6 +106,18 @@ def test_no_grant_is_advised_for_an_unsuitable_folder(snapshot: str, reason: str
     assert "Buckets=" not in error
 
 
+@pytest.mark.parametrize(
+    ("folder", "is_refused"),
+    [(f"copies/{ACCOUNT_ID}", True), (f"copies/{ACCOUNT_ID}/us-east-1", True), ("imports/ca", False)],
+)
+def test_no_grant_is_advised_for_a_ca_above_the_copies_of_other_stacks(
+    folder: str, *, is_refused: bool
+) -> None:
+    obstacle = find_folder_obstacle("ExistingTlsBucketKey", f"{folder}/authority.json")
+
+    assert ("private keys of a stack" in obstacle) == is_refused
+
+
 def test_ca_of_a_copy_gets_an_entry_of_its_own_and_a_warning() -> None:
     error = restore(create_account(), COPY)
     buckets = parse_advised_buckets(error)
@@ -136,6 +149,13 @@ def test_operator_restores_a_copy_without_its_ca() -> None:
     )
     assert assignments == [f"RestoreFrom=s3://{COPY}", "ExistingTlsBucketKey="]
     assert "does not inherit them" in messages[0]
+
+
+def test_outage_of_s3_does_not_drop_the_parameters_of_a_copy() -> None:
+    account = create_account()
+    account.responses["get_object"] = build_error("InternalError", status=500)
+
+    assert "cannot read the bucket copies" in restore(account, COPY, "ExistingTlsBucketKey=")
 
 
 def test_no_command_is_advised_that_exceeds_the_length_of_a_tag() -> None:

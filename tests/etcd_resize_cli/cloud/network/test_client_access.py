@@ -56,6 +56,12 @@ def test_deploy_admits_the_vpc_only_with_tls_and_without_named_clients(
     assert ("every host of the VPC" in output) == (expected == VPC_RANGE and "Tls" in chosen)
 
 
+def test_deploy_recognizes_the_whole_vpc_in_a_range_with_host_bits(account: FakeAccount) -> None:
+    _, output = deploy(account, {"Tls": "off", "ClientCidr": "172.31.0.1/16"})
+
+    assert "every host of the VPC" in output
+
+
 @pytest.mark.parametrize("command", ["vpc", "samconfig", "samconfig --save"])
 @pytest.mark.parametrize(("chosen", "expected"), CHOICES)
 def test_printed_network_follows_the_environment(

@@ -1,0 +1,33 @@
+"""Test that the command says that a deletion keeps a bucket only if it has evidence."""
+
+from __future__ import annotations
+
+import pytest
+
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.deployment.retained_keys import describe_retained_resources
+from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services.stacks import ResourceRecord
+
+
+@pytest.mark.parametrize(
+    ("logical_id", "status", "is_kept"),
+    [
+        ("Snapshots", "DELETE_SKIPPED", True),
+        ("Snapshots", "DELETE_COMPLETE", False),
+        ("Photos", "DELETE_SKIPPED", False),
+    ],
+)
+def test_bucket_of_a_users_template_counts_as_kept_only_if_its_deletion_was_skipped(
+    account: FakeAccount, logical_id: str, status: str, *, is_kept: bool
+) -> None:
+    record = account.cloudformation.add_stack("etcd", "DELETE_COMPLETE")
+    record.add_event(logical_id, ResourceRecord("AWS::S3::Bucket", "data", status))
+    stack = Stack(
+        "etcd", record.id, "DELETE_COMPLETE", {}, {"SnapshotsBucket": "data"}, kind=StackKind.OWN_TEMPLATE
+    )
+
+    advice = describe_retained_resources(account.connect(), stack, "")
+
+    assert ("keeps the bucket data" in advice) == is_kept
