@@ -19,7 +19,7 @@ from etcd_resize.model.replacement import AutomaticRestart, Outages
 from etcd_resize.planning.access.clients import DAY_SECONDS
 from etcd_resize.planning.recovery.phases import Observation, enter_stopping
 from etcd_resize.planning.recovery.plans import SurvivingMembers
-from etcd_resize_cli.cloud.iam.roles import ROLE_STACK_NAME, format_role_stack_name
+from etcd_resize_cli.cloud.iam.roles import ROLE_STACK_NAME
 from playground.client.account import DeploymentResult
 from playground.client.local import Playground
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
@@ -335,8 +335,8 @@ def shorten_first_certificate(world: World, name: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("stack_name", "prefix"),
-    [("etcd-former", "etcd"), ("unlimited", ""), ("roleless", None)],
+    ("stack_name", "role_options"),
+    [("etcd-former", "--prefix etcd"), ("unlimited", "--whole-account"), ("roleless", "")],
     ids=["default role", "whole-account role", "no role"],
 )
 def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
@@ -345,37 +345,38 @@ def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
     request: pytest.FixtureRequest,
     tmp_path: Path,
     stack_name: str,
-    prefix: str | None,
+    role_options: str,
 ) -> None:
-    """The last release's command creates the role, and renews a certificate that expires soon."""
+    """The last release's command creates the role and its stack, and renews a certificate that expires soon."""
     playground, world = release.playground, new_world(release.playground, stack_name)
     shell, address = DocShell(world, tmp_path / "shell"), f"{stack_name}@example.com"
     released = install_released_command(release, tmp_path / "released")
     parameters = {**world.timeout_parameters, "ClusterName": stack_name, "ClusterSize": "1"}
     parameters["AlarmEmail"] = address
-    has_role = prefix is not None
+    has_role = bool(role_options)
 
-    if prefix is not None:
-        role_options = f"--prefix {prefix}" if prefix else "--whole-account"
+    # The last release's default role cannot tag a new KMS key, so its stack gets none.
+    if "--prefix" in role_options:
+        parameters |= {"SnapshotKeyArn": "off", "Tls": "off"}
+        world.tls = False
+
+    if has_role:
         shell.run_verbatim([f"{released} role {role_options}"])
         request.addfinalizer(lambda: shell.run_verbatim([f"etcd-resize role {role_options} --delete"]))
         request.addfinalizer(world.tear_down)
 
-        role_outputs = playground.get_outputs(format_role_stack_name(prefix))
-        parameters["PermissionsBoundary"] = role_outputs["PermissionsBoundary"]
-
-    # The last release's default role cannot tag a new KMS key, so the stack gets its role after the creation.
-    deployment = playground.deploy(stack_name, parameters, template=release.template)
-    assert deployment.ok, deployment.reason
-    if has_role:
-        playground.start_stack_update(stack_name, {"LogRetentionDays": "7"}, RoleARN=role_outputs["RoleArn"])
-        assert playground.wait_for_stack_operation(stack_name) == "UPDATE_COMPLETE"
+        settings = " ".join(f"{name}={value}" for name, value in parameters.items())
+        shell.run_verbatim([f"{released} --stack {stack_name} deploy --yes {settings}"])
+    else:
+        assert playground.deploy(stack_name, parameters, template=release.template).ok
 
     open_newest_link(playground, address)
     put_key(world, b"kept")
-    for arguments in ("snapshot", "client add orders", "client renew orders"):
-        shell.run_verbatim([f"{released} --stack {stack_name} {arguments}"])
-    shorten_first_certificate(world, "orders")
+    shell.run_verbatim([f"{released} --stack {stack_name} snapshot"])
+    if world.tls:
+        for action in ("add", "renew"):
+            shell.run_verbatim([f"{released} --stack {stack_name} client {action} orders"])
+        shorten_first_certificate(world, "orders")
 
     role = (playground.describe_stack(stack_name) or {}).get("RoleARN")
     assert bool(role) == has_role
@@ -403,7 +404,7 @@ def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
         assert_cluster_is_untouched("UPDATE_COMPLETE")
 
     status = " ".join(shell.run_commands(["etcd-resize status || true"]).split())
-    assert "an older certificate that orders may still use expires in 10 days" in status
+    assert ("an older certificate that orders may still use expires in 10 days" in status) == world.tls
     assert "an older release has made" not in status
     assert playground.get_outputs(stack_name)["Outdated"] == "none"
 
