@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_stack
 from etcd_resize_cli.command_line.global_options import GlobalOptions
-from etcd_resize_cli.deployment.saved_changes import save_in_environment
+from etcd_resize_cli.deployment.save_plans import StackValues, plan_save
+from etcd_resize_cli.deployment.saved_changes import save_change, save_in_environment
 from etcd_resize_cli.samconfig.baseline import read_baseline
 from etcd_resize_cli.samconfig.files import read_environments
 from tests.support.account import stack_kinds
@@ -202,6 +204,31 @@ def test_creation_does_not_add_the_range_of_the_vpc_to_a_file_without_tls(accoun
 
     assert get_sent_parameters(account)["ClientCidr"]
     assert "ClientCidr" not in read_parameters()
+
+
+def test_range_of_the_vpc_is_not_added_if_the_user_turns_tls_off_during_the_run() -> None:
+    offered = StackValues(asked={"Tls": "on"}, others={"Tls": "on", "ClientCidr": "10.0.0.0/16"})
+
+    plan = plan_save(offered, listed={"Tls": "off"}, initial={}, are_parameters=True)
+
+    assert (plan.writes, plan.withheld) == ({}, ("ClientCidr",))
+
+
+def test_argument_is_saved_instead_of_the_value_that_the_stack_reports() -> None:
+    offered = StackValues(asked={"VolumeSize": "30"}, others={"VolumeSize": "20"})
+
+    assert plan_save(offered, listed={}, initial={}, are_parameters=True).writes == {"VolumeSize": "30"}
+
+
+def test_creation_replaces_an_old_snapshot_in_the_file_without_an_argument(account: FakeAccount) -> None:
+    write_file(format_environment(RestoreFrom="s3://bucket/old.db"))
+    before = Stack("etcd", f"arn:aws:cloudformation:{REGION}:{ACCOUNT_ID}:stack/etcd/1", "", {}, {})
+    account.cloudformation.add_stack(parameters={"RestoreFrom": SNAPSHOT}, details={"RoleARN": ROLE})
+    after = get_stack(account.connect(), "etcd")
+
+    save_change(before, after, {}, {}, GlobalOptions(), REGION)
+
+    assert read_parameters()["RestoreFrom"] == SNAPSHOT
 
 
 def test_restore_creates_the_stack_of_the_chosen_environment(account: FakeAccount) -> None:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import codecs
+import fcntl
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from rich.console import Console
 
 from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
 from etcd_resize_cli.command_line.global_options import GlobalOptions
-from etcd_resize_cli.deployment.saved_changes import SaveReport, save_in_environment
+from etcd_resize_cli.deployment.saved_changes import SaveReport, find_proven_environments, save_in_environment
 from etcd_resize_cli.repair.lost_members import LostMembers
 from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.samconfig import toml_text, writer
 from etcd_resize_cli.samconfig.files import Environment, read_environments
 from tests.support.account import stack_kinds
 from tests.support.account.services import ACCOUNT_ID, REGION
@@ -181,6 +184,23 @@ def test_each_environment_of_the_stack_is_edited(cluster: SimulatedCluster) -> N
     assert [read_parameters(name)["ClusterSize"] for name in ("default", "ci", "dev")] == ["2", "2", "1"]
 
 
+def test_environment_of_another_stack_in_the_same_vpc_gains_no_parameter(cluster: SimulatedCluster) -> None:
+    write_environment(f'{LISTED}[dev.deploy.parameters]\nstack_name = "etcd-dev"\n{LISTED}')
+
+    run(cluster, "deploy VolumeSize=30")
+
+    assert read_parameters()["VolumeSize"] == "30"
+    assert "VolumeSize" not in read_parameters("dev")
+
+
+def test_empty_vpc_proves_no_environment(cluster: SimulatedCluster) -> None:
+    cluster.stack.parameters["VpcId"] = ""
+    write_environment("""parameter_overrides = ['VpcId=""']\n""")
+    stack = get_stack(cluster.account.connect(), "etcd")
+
+    assert find_proven_environments(stack, GlobalOptions(), REGION) == []
+
+
 def test_no_file_is_created(cluster: SimulatedCluster) -> None:
     run(cluster, "resize 2")
     assert not FILE.exists()
@@ -302,3 +322,53 @@ def test_interruption_leaves_the_old_file_and_no_other(monkeypatch: pytest.Monke
 
     assert FILE.read_text(encoding="utf-8") == HEADER + LISTED
     assert list(Path().iterdir()) == [FILE]
+
+
+def test_new_content_is_complete_and_private_before_it_replaces_the_file(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    synced_files: list[os.stat_result] = []
+    write_environment(LISTED)
+    FILE.chmod(0o600)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced_files.append(os.fstat(descriptor)))
+
+    previous_umask = os.umask(0o022)
+    try:
+        save({"ClusterSize": "3"})
+    finally:
+        os.umask(previous_umask)
+
+    (synced,) = synced_files
+    assert (synced.st_mode & 0o777, synced.st_size) == (0o600, FILE.stat().st_size)
+
+
+def test_file_keeps_its_owner_and_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    chown = Mock()  # Only root may give a file to another user.
+    write_environment(LISTED)
+    before = FILE.stat()
+    monkeypatch.setattr(os, "chown", chown)
+
+    save({"ClusterSize": "3"})
+
+    assert {call.args[1:] for call in chown.call_args_list} == {(before.st_uid, -1), (-1, before.st_gid)}
+
+
+def test_no_other_save_can_begin_while_an_environment_is_locked() -> None:
+    environment = write_environment(LISTED)
+    folder = os.open(".", os.O_RDONLY)
+
+    try:
+        with writer.lock_environment(environment), pytest.raises(BlockingIOError):
+            fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    finally:
+        os.close(folder)
+
+
+def test_edit_that_would_change_another_setting_is_not_saved(monkeypatch: pytest.MonkeyPatch) -> None:
+    write_environment(LISTED)
+    monkeypatch.setattr(toml_text, "replace_value", lambda text, *_: text.replace('"etcd"', '"other"'))
+
+    report = save({"ClusterSize": "3"})
+
+    assert "could not save ClusterSize" in report.warnings[0]
+    assert FILE.read_text(encoding="utf-8") == HEADER + LISTED
