@@ -24,13 +24,21 @@ def test_step_in_which_members_would_distrust_each_other_is_refused(
 
 
 @pytest.mark.parametrize(
-    ("trusted", "trusted_by_members", "oldest_trusted"),
-    [((2,), (2, 1), 1), ((2, 3), (2, 1), 1), ((2,), (2,), 2), ((3, 2), (1, 2), 2)],
-    ids=["unfinished step", "unfinished step with a new CA", "finished step", "outdated state"],
+    ("trusted", "trusted_by_members", "signers", "retired"),
+    [
+        pytest.param((2,), (2, 1), (1, 2), [], id="unfinished step"),
+        pytest.param((2, 3), (2, 1), (1, 2), [], id="unfinished step with a new CA"),
+        pytest.param((2,), (2,), (2,), [1], id="finished step"),
+        pytest.param((3, 2), (1, 2), (1, 2, 3), [1], id="outdated state"),
+        pytest.param((1,), (1,), (1, 2), [2], id="newer CA that has signed"),
+    ],
 )
 def test_authority_is_retired_unless_the_members_trust_it_in_the_previous_step(
-    trusted: tuple[int, ...], trusted_by_members: tuple[int, ...], oldest_trusted: int
+    trusted: tuple[int, ...],
+    trusted_by_members: tuple[int, ...],
+    signers: tuple[int, ...],
+    retired: list[int],
 ) -> None:
-    history = CaHistory(trusted, used=(1, 2, 3), trusted_by_members=trusted_by_members)
+    history = CaHistory(trusted, (1, 2, 3), trusted_by_members, signers)
 
-    assert history.oldest_trusted == oldest_trusted
+    assert [number for number in history.used if history.is_retired(number)] == retired
