@@ -137,9 +137,11 @@ def test_document_that_only_a_dead_member_has_is_new() -> None:
     world.kill(2)
     world.boot_errors = ERRORS
     members = [world.launch_member(f"etcd-{number}") for number in (1, 2, 3)]
+    world.etcd.history.clear()
 
     with pytest.raises(Refused, match="BaseUserData has failed"):
         world.reconcile(members)
+    assert world.etcd.history == []
 
 
 def test_dead_member_is_replaced() -> None:
@@ -174,6 +176,14 @@ def test_repair_and_its_replacements_succeed() -> None:
     world.reconcile([world.launch_member("etcd-1"), survivor, world.launch_member("etcd-3")])
 
     assert list_user_data_warnings(world) == [describe_failure("etcd-1, etcd-3")]
+
+
+def test_new_document_is_refused_again_after_a_recovery() -> None:
+    world = create_damaged_stack()
+    request_recovery(world, snapshot=take_fake_snapshot(world, 100))
+    world.boot_errors = ERRORS
+
+    assert describe_failure("etcd-4") in world.deploy(4, BaseUserData=DOCUMENT).reason
 
 
 def test_restore_in_place_succeeds() -> None:
