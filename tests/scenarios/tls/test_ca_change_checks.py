@@ -115,6 +115,15 @@ def test_finished_step_is_rolled_back_and_blocks_no_later_update(step: int) -> N
     deploy_steps(world, STEPS[step])
 
 
+def test_rollback_skips_no_step_of_the_authorities() -> None:
+    world = create_cluster()
+    document = read_ca_document(world)
+
+    world.roll_back_settings(world.settings | {"TlsAuthorities": "2"})
+
+    assert read_ca_document(world) == document
+
+
 def test_rollback_may_lock_out_a_client() -> None:
     world = create_cluster("1,2", "2,1")
     invoke_action(world, "add", "orders")
