@@ -41,12 +41,15 @@ boot() { # INSTANCE LINE-OF-THE-USERDATA
     echo "instance-id: $1" >/var/lib/cloud/seed/nocloud/meta-data
     sed -n "$2p" /tmp/documents | base64 -d >/var/lib/cloud/seed/nocloud/user-data
     for stage in 'init --local' init 'modules --mode=config' 'modules --mode=final'; do
-        cloud-init $stage >>/tmp/log 2>&1
+        SYSTEMD_OFFLINE=1 cloud-init $stage >>/tmp/log 2>&1
     done
 }
 cat >/tmp/documents
 """
-"""A shell function that runs cloud-init as the boot of a new instance does, but without systemd."""
+"""A shell function that runs cloud-init as the boot of a new instance does, but without systemd.
+
+The stack's files create /run/systemd/system, from which systemctl would otherwise conclude that systemd is running.
+"""
 LIST_CHANGES_SCRIPT = """\
 touch /tmp/begun
 boot i-1 1
