@@ -548,7 +548,7 @@ def test_status_command_changes_nothing(
                 status_command.run(
                     Account("eu-central-1"),
                     "etcd",
-                    Namespace(json=False, by_prefix=False, parameters=False, wait=0),
+                    Namespace(json=False, by_prefix=False, checklist=False, parameters=False, wait=0),
                 )
                 == 1
             )
