@@ -34,7 +34,7 @@ from tests.support.fakes.builders.described_stack import STACK
 CLIENT = {"stack": "s", "name": "orders"}
 CERTIFICATE = {
     "name": "orders", "serial": "1a", "expires": 1.5, "authorities": [1], "kubernetes": False, "secret": "",
-    "revoked": False, "state": "valid",
+    "revoked": False, "alarms_after_renewal": False, "state": "valid",
 }  # fmt: skip
 RUN = {"stack": "s", "run": "r", "proof": "p", "prefix": "Lw==", "source": "s3://b/k"}
 RUN_ARGUMENTS = ("s", "r", "p", "Lw==", "s3://b/k")
