@@ -162,8 +162,15 @@ def test_price_of_a_cron_schedule_can_be_completed_to_that_of_the_same_rate() ->
     line, (before, after, each) = estimate_change(SnapshotRate="cron(0/5 * * * ? *)")
     assert "snapshots are not included" in line
     assert before == after
-    # Both totals are rounded to dollars, and the price that is added 288 times is rounded to cents.
-    assert after + 288 * each == pytest.approx(estimate_change(SnapshotRate="rate(5 minutes)")[1][1], abs=5)
+
+    # The line rounds its totals to whole dollars, so compare the exact ones.
+    templates = release_files.load_template(), release_files.load_template("watch.yaml")
+    with_cron, with_rate = (
+        estimate_cost({}, CURRENT_PARAMETERS | {"SnapshotRate": schedule}, *templates).dollars
+        for schedule in ("cron(0/5 * * * ? *)", "rate(5 minutes)")
+    )
+    assert with_cron
+    assert with_cron + 288 * each == pytest.approx(with_rate, abs=3)
 
 
 def test_price_is_for_a_database_that_fits_the_quota() -> None:
