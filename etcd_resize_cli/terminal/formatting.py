@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Collection, Sequence
+from datetime import UTC, datetime
 
 from etcd_resize.model.formats.text import escape_text
 from etcd_resize_cli.terminal.screen import get_terminal_width
@@ -61,6 +62,11 @@ def format_age(seconds: float) -> str:
     if seconds < AGE_IN_HOURS_THRESHOLD * 3600:
         return format_count(round(seconds / 60), "minute")
     return format_count(round(seconds / 3600), "hour")
+
+
+def format_utc_time(seconds: float) -> str:
+    """Format a time, in seconds since the epoch, as a date and a time in UTC."""
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def format_count(count: int, noun: str) -> str:

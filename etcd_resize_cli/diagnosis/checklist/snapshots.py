@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime
 
 from etcd_resize.maintenance.report.results import Topic
 from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute_max_snapshot_age
@@ -21,7 +20,7 @@ from etcd_resize_cli.diagnosis.checks.jobs import check_failed_jobs
 from etcd_resize_cli.diagnosis.checks.stack import check_copy_key
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.stack_parameters import StackParameters
-from etcd_resize_cli.terminal.formatting import format_age
+from etcd_resize_cli.terminal.formatting import format_age, format_utc_time
 
 FAILURE_PAGE = "docs/incidents/failed-snapshot.md"
 CHECK_FAILURE_PAGE = f"{FAILURE_PAGE}#snapshot-check-fails"
@@ -112,7 +111,7 @@ def _check_age_of_last_check(facts: Facts) -> Item:
             ItemState.OPEN, f"No check of a snapshot is recorded, so {UNCHECKED_RISK}.", (CHECK_SNAPSHOT,)
         )
 
-    proof = f"{result.snapshot} was verified at {_format_time(result.finished_at)}"
+    proof = f"{result.snapshot} was verified at {format_utc_time(result.finished_at)}"
     age = facts.now - result.finished_at
     if age > MAX_CHECK_AGE_HOURS * 3600:
         return Item(
@@ -137,7 +136,7 @@ def _find_failed_check(facts: Facts) -> Item | None:
     commands = {problem.command for problem in facts.situation.report.select_problems("snapshot")}
     preparation = parse_actions(result.command) if result.command in commands else ()
     text = (
-        f"The check of {result.snapshot} failed at {_format_time(result.finished_at)}, so a restore may fail:"
+        f"The check of {result.snapshot} failed at {format_utc_time(result.finished_at)}, so a restore may fail:"
         f" {result.problem}."
     )
     return Item(ItemState.OPEN, text, (*preparation, CHECK_SNAPSHOT), page=CHECK_FAILURE_PAGE)
@@ -205,7 +204,3 @@ def _find_failed_job(facts: Facts, job: Job) -> Item | None:
     failures = {name: failure for name, failure in facts.situation.job_failures.items() if name == job}
     findings = check_failed_jobs(replace(facts.situation, job_failures=failures))
     return next((convert_finding(finding, FAILURE_PAGE) for finding in findings), None)
-
-
-def _format_time(seconds: float) -> str:
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"

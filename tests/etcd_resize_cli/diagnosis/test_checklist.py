@@ -98,7 +98,7 @@ def test_prepared_cluster_passes_whatever_the_choices_are(zones: str) -> None:
     choices = {name for name, item in checklist.items() if item.state == ItemState.CHOICE}
     assert is_ready(checklist)
     assert choices == {"clients", "authentication", "replacement", "patching"}
-    assert checklist["snapshot-check"].text == f"{CHECK['snapshot']} was verified at 2027-01-15 07:00 UTC."
+    assert checklist["snapshot-check"].text == f"{CHECK['snapshot']} was verified at 2027-01-15 07:00:00 UTC."
 
 
 @pytest.mark.parametrize(

@@ -72,7 +72,7 @@ def test_printed_commands_close_all_items_of_the_readmes_cluster(world: World, t
     printed = desk.use_printed_policy("read-only").run_verbatim([checklist_command])
     assert "etcd passes the checklist" in printed
     assert re.search(r"snapshot-check: s3://\S+\.db was verified at", printed)
-    assert re.search(r"estimated price of a month.*for a database of \d+ KiB", printed)
+    assert re.search(r"Estimated price of a month.*for a database of \d+ KiB", printed)
 
     world.playground.client("cloudformation").update_termination_protection(
         StackName=world.stack, EnableTerminationProtection=False
