@@ -176,8 +176,10 @@ class KubernetesStack:
         elections = read_leader_changes(self.world.playground)
         for write in traffic.failed:
             earliest = write.started_at - LEADER_CHANGE_TOLERANCE_SECONDS
+            # A leader drops writes as soon as it begins a transfer, which is before the election.
+            latest = max(write.failed_at, write.started_at + LEADER_CHANGE_TOLERANCE_SECONDS)
             assert DROPPED_WRITE_PATTERN.search(write.message), write
-            assert any(earliest <= election <= write.failed_at for election in elections), write
+            assert any(earliest <= election <= latest for election in elections), write
 
     @contextmanager
     def add_ballast(self, megabytes: int) -> Iterator[None]:
