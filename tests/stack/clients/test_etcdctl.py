@@ -344,9 +344,9 @@ def test_commands_of_the_incident_pages_work(
 def test_writes_go_on_while_all_addresses_change_without_tls_and_dns(
     playground: Playground, new_world: NewWorld, folder: Path
 ) -> None:
-    world = new_world(playground, "bare")
+    world = new_world(playground, "cut")
     world.resize(1, Tls="off", Domain="off")
-    user = EtcdctlUser(playground, "bare", folder)
+    user = EtcdctlUser(playground, "cut", folder)
 
     results = []
     for size, parameters in ((3, {}), (1, {}), (1, {"Replace1": "green"})):
@@ -359,9 +359,9 @@ def test_writes_go_on_while_all_addresses_change_without_tls_and_dns(
     failures = [process.stderr.decode() for process in results if process.returncode]
     assert all(UNKNOWN_OUTCOME in messages for messages in failures), failures
     assert 3 <= len(results) - len(failures) <= user.count_writes("/resize") <= len(results)
-    assert list_endpoint_names(user.run("endpoint status")) == ["bare-1"]
+    assert list_endpoint_names(user.run("endpoint status")) == ["cut-1"]
 
-    playground.client("lambda").delete_function(FunctionName="bare-etcd-inside")
-    assert "bare-etcd-inside, through which etcdctl reaches the members, does not exist" in user.read_error(
+    playground.client("lambda").delete_function(FunctionName="cut-etcd-inside")
+    assert "cut-etcd-inside, through which etcdctl reaches the members, does not exist" in user.read_error(
         "get /a"
     )
