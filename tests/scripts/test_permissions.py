@@ -200,6 +200,16 @@ def test_sam_can_verify_its_stack_and_upload_to_its_bucket(policy: str, prefix: 
         assert is_allowed(statements, action, f"{SAM_BUCKET}/etcd-dev/0a1b.template")
 
 
+@pytest.mark.parametrize("policy", ["deploy", "on-call"])
+def test_default_prefix_can_change_neither_sams_stack_nor_the_files_of_other_stacks(policy: str) -> None:
+    statements = build_statements(policy)
+
+    for action in ("CreateChangeSet", "UpdateStack", "DeleteStack"):
+        assert not is_allowed(statements, f"cloudformation:{action}", SAM_STACK)
+    for action in ("s3:GetObject", "s3:PutObject"):
+        assert not is_allowed(statements, action, f"{SAM_BUCKET}/billing/etcd/0a1b")
+
+
 @pytest.mark.ci
 @pytest.mark.parametrize("policy", GRANTS_BY_POLICY)
 def test_default_prefix_gets_only_its_folders_in_sams_bucket(policy: str) -> None:

@@ -235,6 +235,34 @@ def test_no_login_without_auth(cluster: FakeAuthCluster, connect: Connect) -> No
     assert read_healthy_members(gateway)
 
 
+@pytest.mark.parametrize("auth_enabled", [True, False])
+def test_anonymous_access_is_reported_only_with_evidence(
+    cluster: FakeAuthCluster, connect: Connect, *, auth_enabled: bool
+) -> None:
+    cluster.auth_enabled = auth_enabled
+    gateway = connect(ROOT)
+    assert gateway.probe_anonymous_access() is None
+
+    gateway.observe_cluster()
+    assert gateway.probe_anonymous_access() == (not auth_enabled)
+
+    cluster.has_quorum = False
+    assert gateway.probe_anonymous_access() is None
+
+
+def test_failed_change_of_users_stops_the_later_ones(cluster: FakeAuthCluster, connect: Connect) -> None:
+    cluster.auth_enabled = False
+    gateway = connect(None)
+    gateway.observe_cluster()
+    cluster.auth_enabled = True
+
+    with pytest.raises(Refused):
+        gateway.auth([("UserGrantRole", {"user": "root", "role": "root"}), ("AuthEnable", {})])
+
+    received = {name for member in cluster.members for name, _ in member.calls}
+    assert received & {"UserGrantRole", "AuthEnable"} == {"UserGrantRole"}
+
+
 def test_login_is_retried_without_quorum(cluster: FakeAuthCluster, connect: Connect) -> None:
     cluster.has_quorum = False
     gateway = connect(ROOT)

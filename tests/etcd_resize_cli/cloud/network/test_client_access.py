@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from etcd_resize_cli.cloud.network.networks import choose_network_parameters
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.repair.restore.snapshot_copies import find_snapshot_and_build_new_stack_parameters
 from tests.support.account.clusters import REPORT, add_cluster
@@ -54,6 +55,14 @@ def test_deploy_admits_the_vpc_only_with_tls_and_without_named_clients(
     assert client_cidr == expected
     assert ("To admit" in output) == (not expected)
     assert ("every host of the VPC" in output) == (expected == VPC_RANGE and "Tls" in chosen)
+
+
+def test_range_that_was_chosen_for_another_vpc_is_not_admitted(account: FakeAccount) -> None:
+    chosen = {"Tls": "off", "VpcId": "vpc-other", "ClientCidr": VPC_RANGE}
+
+    network, _ = choose_network_parameters(account.connect(), chosen)
+
+    assert "ClientCidr" not in network
 
 
 def test_deploy_recognizes_the_whole_vpc_in_a_range_with_host_bits(account: FakeAccount) -> None:
