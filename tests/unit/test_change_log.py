@@ -14,7 +14,7 @@ from etcd_resize import change_log, entry
 from etcd_resize.errors import Forbidden, GaveUp, InvalidRequest, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.model import plan
 from etcd_resize.model.certificates import certificate_operations as certificates
-from etcd_resize.model.change_record import LOGGING_FUNCTIONS, parse_change_record
+from etcd_resize.model.change_record import LOGGING_FUNCTIONS, Outcome, parse_change_record
 from etcd_resize.model.formats.operation import FunctionOperation
 from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.formats.serialization import to_dict
@@ -49,6 +49,8 @@ CHANGES: list[tuple[FunctionOperation[Any], str, str]] = [
     (certificates.IssueCertificate(STACK, "orders", proof=PRIVATE), "issue certificate", "orders"),
     (certificates.RenewCertificate(STACK, "orders", proof=PRIVATE), "renew certificate", "orders"),
     (certificates.RevokeCertificates(STACK, "orders"), "revoke certificates", "orders"),
+    (certificates.RevokeCertificates(STACK, "orders", old=True), "revoke some certificates", "orders"),
+    (certificates.RevokeCertificates(STACK, "orders", serial="1f"), "revoke some certificates", "orders"),
     (certificates.DisconnectClients(STACK), "disconnect clients", ""),
     (IsolationRequest(STACK, ("etcd-1", "etcd-2")), "isolate members", "etcd-1,etcd-2"),
     (RecoveryRequest(STACK, "run"), "repair cluster", ""),
@@ -190,6 +192,61 @@ def test_returned_error_and_refusal_after_a_step_are_failures(read_lines: Lines)
     handle_event("resize", RESTORE.build_event(), stop_member_and_refuse)
 
     assert [line[2] for line in read_lines()] == ["failed", "done", "failed"]
+
+
+def test_change_that_is_refused_after_one_of_its_steps_has_failed(read_lines: Lines) -> None:
+    def rotate_ca(*restarted_members: str) -> None:
+        with suppress(Refused), change_log.log_attempt(Change("rotate CA")):
+            for name in restarted_members:
+                with change_log.log_attempt(Change("restart member", name)):
+                    pass
+            raise Refused("a member is unhealthy", "")
+
+    handle_event("resize", STACK_EVENT, rotate_ca)
+    handle_event("resize", STACK_EVENT, lambda: rotate_ca("etcd-1"))
+
+    assert [line[2] for line in read_lines() if line[0] == "rotate CA"] == ["refused", "failed"]
+
+
+def test_step_that_is_refused_after_a_lost_response_has_failed(read_lines: Lines) -> None:
+    def attempt_twice() -> None:
+        for error in (Unanswered("lost"), Refused("no", "")):
+            with suppress(type(error)), change_log.log_attempt(Change("remove member", "etcd-2")):
+                raise error
+
+    handle_event("resize", STACK_EVENT, attempt_twice)
+    assert read_lines() == [("remove member", "etcd-2", "failed", "CloudFormation")]
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        {"Refused": PRIVATE},
+        {"Progress": prefix_restore.PrefixRestoreProgress(too_large=prefix_restore.KeyTally(1))},
+    ],
+)
+def test_prefix_restore_that_may_have_written_only_some_keys_has_failed(
+    response: object, read_lines: Lines
+) -> None:
+    send(WRITE, response)
+    assert read_lines() == [("restore prefix", "", "failed", ARN)]
+
+
+def test_readmission_names_the_members_that_have_returned(read_lines: Lines) -> None:
+    send(replace(RESTORE, readmits=True), {"Returned": "etcd-2"})
+    assert read_lines() == [("readmit members", "etcd-2", "done", ARN)]
+
+
+@pytest.mark.usefixtures("read_lines")
+def test_line_names_the_stack_that_the_change_concerns(caplog: pytest.LogCaptureFixture) -> None:
+    def renew_certificate() -> None:
+        change_log.log_change(Change("renew member certificate", "etcd-1"), Outcome.DONE, "billing")
+
+    send(replace(RESTORE, stack="etcd/stacks/orders"), {})
+    handle_event("resize", certificates.RenewStackCertificates().build_event(), renew_certificate)
+
+    records = filter(None, map(parse_change_record, caplog.messages))
+    assert [record.stack for record in records] == ["orders", "billing"]
 
 
 def test_long_restore_of_a_prefix_has_two_lines(read_lines: Lines) -> None:
