@@ -11,13 +11,14 @@ import pytest
 from etcd_resize.errors import Problem
 from etcd_resize.maintenance.report.results import Topic
 from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance.jobs import Job, JobFailure
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.diagnosis.actions import format_actions
 from etcd_resize_cli.diagnosis.checklist.checks import build_checklist
 from etcd_resize_cli.diagnosis.checklist.model import Facts, ItemState, is_ready
-from etcd_resize_cli.diagnosis.checklist.output import format_checklist
+from etcd_resize_cli.diagnosis.checklist.output import build_checklist_document, format_checklist
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
 from tests.support.fakes.builders.health_reports import GIB, UNREACHABLE, build_health_report, build_member
 from tests.support.fakes.builders.situations import parse_situation
@@ -99,6 +100,7 @@ def test_prepared_cluster_passes_whatever_the_choices_are(zones: str) -> None:
     assert is_ready(checklist)
     assert choices == {"clients", "authentication", "replacement", "patching"}
     assert checklist["snapshot-check"].text == f"{CHECK['snapshot']} was verified at 2027-01-15 07:00:00 UTC."
+    assert "0.0.0.0/0" in checklist["clients"].text
 
 
 @pytest.mark.parametrize(
@@ -145,6 +147,9 @@ def test_joined_stack_counts_the_other_members_but_does_not_guess_their_zones() 
         ({"member": {"quota_used": 0.9, "db_size": GIB}}, "quota", "etcd-resize defragment"),
         ({"member": {"db_in_use": 3 * GIB // 2}}, "memory", "etcd-resize replace --all "),
         ({"instance_type": "t4g.micro"}, "memory", "etcd-resize replace --all InstanceType=t4g.small"),
+        ({"instance_type": ""}, "memory", "unknown"),
+        ({"instance_type": "i4i.large", "member": {"db_in_use": 4 * GIB}}, "memory", "unknown"),
+        ({"parameters": {"AlarmEmail": ""}}, "alarms", "etcd-resize deploy AlarmEmail="),
         ({"email_topic": PENDING}, "alarms", "docs/guides/monitoring.md#get-a-new-request"),
         ({"email_topic": AlarmTopic(exists=False)}, "alarms", "etcd-resize deploy AlarmEmail= && "),
         ({"email_topic": AlarmTopic()}, "alarms", "unknown"),
@@ -159,11 +164,13 @@ def test_joined_stack_counts_the_other_members_but_does_not_guess_their_zones() 
         ({"parameters": {"RestartMembers": "off"}}, "restarts", "etcd-resize deploy RestartMembers=on"),
         ({"parameters": {"SnapshotCheck": "off"}}, "snapshot-check", "etcd-resize deploy SnapshotCheck=on"),
         ({"parameters": {"SnapshotCopyKeyArn": ""}}, "copies", "docs/guides/snapshots.md#copy"),
+        ({"parameters": {"SnapshotCopyBucket": ""}}, "copies", "docs/guides/snapshots.md#copy"),
+        ({"report": {"problems": [Problem("key", "the key is unusable")]}}, "snapshots", "docs/"),
         ({"report": {"snapshot_age": None}}, "snapshots", "etcd-resize snapshot"),
         ({"report": {"snapshot_used": 1.5}}, "snapshots", "etcd-resize snapshot"),
         ({"report": {"snapshot_checked": None}}, "snapshot-check", "etcd-resize snapshot --check"),
         (
-            {"report": {"snapshot_checked": {"at": 0.0, "snapshot": ""}}},
+            {"report": {"snapshot_checked": {"at": NOW - HOUR, "snapshot": ""}}},
             "snapshot-check",
             "etcd-resize snapshot",
         ),
@@ -216,6 +223,11 @@ def test_snapshots_without_a_schedule_or_an_alarm_are_open(rate: str) -> None:
     assert checklist["snapshots"].state == checklist["copies"].state == ItemState.OPEN
 
 
+def test_recent_check_does_not_count_once_the_snapshots_are_off() -> None:
+    summary = summarize(build_facts(parameters={"SnapshotRate": "off"}))
+    assert summary["snapshot-check"].startswith("etcd-resize deploy")
+
+
 def test_check_that_has_hit_a_limit_is_repeated_with_more_memory() -> None:
     report = {"snapshot_checked": FAILED_CHECK, "problems": [Problem("snapshot", "failed", "", MORE_MEMORY)]}
     assert (
@@ -228,6 +240,35 @@ def test_check_that_has_crashed_since_its_last_result_is_open() -> None:
     failure = JobFailure(problem=Problem("unknown", "timed out"), logged_at=NOW - 60, age_seconds=60)
     facts = build_facts(job_failures={Job.SNAPSHOT_CHECK: failure})
     assert summarize(facts) == {"snapshot-check": "etcd-resize snapshot --check"}
+
+
+def test_recent_snapshot_does_not_hide_that_the_next_one_has_failed() -> None:
+    failure = JobFailure(problem=Problem("unknown", "timed out"), logged_at=NOW - 30, age_seconds=30)
+    checklist = build_checklist(build_facts(job_failures={Job.SNAPSHOT: failure}))
+    assert checklist["snapshots"].state == ItemState.OPEN
+
+
+def test_health_is_unknown_while_the_stack_changes() -> None:
+    facts = build_facts(status=StackStatus.UPDATE_IN_PROGRESS)
+    assert summarize(facts) == {"health": "unknown"}
+
+
+def test_items_that_need_a_schedule_are_unknown_if_the_schedules_cannot_be_listed() -> None:
+    summary = summarize(replace(build_facts(), schedules=None))
+    assert summary["snapshots"] == summary["snapshot-check"] == summary["restarts"] == "unknown"
+
+
+@pytest.mark.parametrize("alarm_actions", [None, {}])
+def test_confirmed_receiver_does_not_count_without_known_alarms(
+    alarm_actions: dict[str, bool] | None,
+) -> None:
+    assert summarize(replace(build_facts(), alarm_actions=alarm_actions)) == {"alarms": "unknown"}
+
+
+def test_restarts_are_unknown_if_the_members_are() -> None:
+    facts = build_facts()
+    without_report = replace(facts, situation=replace(facts.situation, report=HealthReport()))
+    assert summarize(without_report)["restarts"] == "unknown"
 
 
 def test_parts_that_the_health_function_could_not_read_are_unknown() -> None:
@@ -262,6 +303,11 @@ def test_disabled_actions_and_schedules_are_open() -> None:
     }
 
 
+def test_alarms_are_open_while_the_health_function_has_no_schedule() -> None:
+    facts = replace(build_facts(), schedules={"etcd-etcd-health": False})
+    assert summarize(facts)["alarms"] == "aws events enable-rule --name etcd-etcd-health"
+
+
 @pytest.mark.parametrize(
     ("parameters", "situation", "place"),
     [
@@ -282,6 +328,18 @@ def test_no_update_is_advised_that_another_tool_owns(
 def test_deployment_that_changes_the_release_says_so() -> None:
     facts = replace(build_facts(parameters={"RestartMembers": "off"}), is_other_release=True)
     assert "cannot undo" in build_checklist(facts)["restarts"].remedy
+
+
+@pytest.mark.parametrize(
+    ("result", "is_verified"), [(CHECK, True), (FAILED_CHECK, False), (CHECK | {"snapshot": ""}, False)]
+)
+def test_json_names_only_a_snapshot_that_has_passed_its_check(
+    result: dict[str, Any], *, is_verified: bool
+) -> None:
+    facts = build_facts(report={"snapshot_checked": result})
+    document = build_checklist_document(facts, build_checklist(facts), "", None)
+
+    assert (document["verified_snapshot"] is not None) == is_verified
 
 
 def test_narrow_terminal_breaks_no_command() -> None:

@@ -393,6 +393,15 @@ def test_certificate_that_the_last_release_has_renewed_gives_a_warning_and_no_al
     assert (collect_warnings(world), is_expiry_alarm_firing(world)) == (warnings, False)
 
 
+def test_renewal_of_the_only_client_keeps_the_alarm_for_its_older_certificate() -> None:
+    older = IssuedCertificate("orders", "a", 10 * DAY_SECONDS, (1,))
+    newer = IssuedCertificate("orders", "b", 1000 * DAY_SECONDS, (1,))
+
+    registry = clients.add_certificate_and_prune_expired(ClientRegistry((older,)), newer, now=0)
+
+    assert min(clients.compute_days_until_expiry(registry, (1,), now=0).values()) == 10
+
+
 def test_no_warning_advises_revoking_the_only_certificate_that_works() -> None:
     older = IssuedCertificate("orders", "a", 10 * DAY_SECONDS, (1,))
     untrusted = IssuedCertificate("orders", "b", 1000 * DAY_SECONDS, (2, 1))

@@ -380,6 +380,7 @@ def test_failed_creation_with_the_previous_role_says_that_it_is_outdated(
     add_failed_creation(account, KEY, message)
     output = account.run(f"etcd-resize {command}").stdout
     assert re.search("service role .* outdated", output)
+    assert "is up to date" not in output
     assert UPDATE_ROLE in output
     assert "Tls=off" not in output
 
