@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,11 +12,15 @@ import pytest
 from etcd_resize.model.certificates.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.records import State
+from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.deletion.report import are_members_gone
 from etcd_resize_cli.diagnosis.sizing import suggest_room_for_snapshot
 from etcd_resize_cli.samconfig.files import read_environments
 from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.deletable_cluster import MEMBER_STACK_ID
 from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import ACCESS_DENIED
 from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.services.stacks import ResourceRecord, StackRecord
 from tests.support.account.terminal import Terminal
@@ -103,7 +108,9 @@ def test_interruption_after_the_members_are_gone_loses_nothing(
     assert "has not been" not in terminal.error
 
 
-@pytest.mark.parametrize("obstacle", ["instance", "cluster resource", "unreadable state"])
+@pytest.mark.parametrize(
+    "obstacle", ["instance", "cluster resource", "unreadable state", "describe_instances", "list_objects_v2"]
+)
 def test_nothing_is_reported_before_it_is_observed(
     account: FakeAccount, stack: StackRecord, obstacle: str
 ) -> None:
@@ -113,14 +120,23 @@ def test_nothing_is_reported_before_it_is_observed(
             account.ec2.instances["i-1"] = InstanceRecord()
         elif obstacle == "cluster resource":
             stack.resources["Cluster"] = ResourceRecord("Custom::EtcdCluster", "etcd")
-        else:
+        elif obstacle == "unreadable state":
             account.s3.add_object(BUCKET, f"{STATE_PREFIX}/state.json", b"{")
+        else:
+            account.responses[obstacle] = ACCESS_DENIED
 
     terminal = run_slow_deletion(account, stack, press_ctrl_c, begin)
 
     assert "members are gone" not in terminal.stdout
     assert read_parameters() == {"VpcId": "vpc-1"}
     assert "The newest snapshot has not been looked up" in terminal.error
+
+
+def test_members_of_an_own_template_never_count_as_gone(account: FakeAccount, stack: StackRecord) -> None:
+    deleting = Stack("etcd", stack.id, "DELETE_IN_PROGRESS", {}, {}, kind=StackKind.PROJECT)
+
+    assert are_members_gone(account.connect(), deleting)
+    assert not are_members_gone(account.connect(), replace(deleting, kind=StackKind.OWN_TEMPLATE))
 
 
 def test_early_report_is_printed_once_and_the_restore_command_stays_last(

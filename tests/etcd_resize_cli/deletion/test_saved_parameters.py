@@ -75,6 +75,17 @@ def test_second_deletion_does_not_silently_bring_back_old_data(
     assert ("lacks the newest data" in output) == (after != NEWEST)
 
 
+def test_deletion_without_a_known_snapshot_keeps_the_listed_one(
+    account: FakeAccount, stack: StackRecord
+) -> None:
+    deleted = Stack("etcd", stack.id, "CREATE_COMPLETE", PARAMETERS, {})
+    write_parameters(VpcId="vpc-1", RestoreFrom=EARLIER)
+
+    save_parameters(account.connect(), Recreation(deleted, has_survivors=False), GlobalOptions())
+
+    assert read_parameters()["RestoreFrom"] == EARLIER
+
+
 def test_deletion_of_a_failed_creation_keeps_the_corrected_file(
     account: FakeAccount, stack: StackRecord
 ) -> None:

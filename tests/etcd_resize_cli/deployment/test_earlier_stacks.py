@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import shlex
+from datetime import UTC, datetime
 
 import pytest
 
+from etcd_resize.aws.queries import list_deleted_stacks_that_ran
+from etcd_resize.model.recovery.deleted_stacks import DeletedStack
 from etcd_resize_cli.deployment.earlier_stacks import confirm_repeated_snapshot, is_snapshot_of_same_name
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCOUNT_ID, REGION, build_error
+from tests.support.account.services.stacks import ResourceRecord, StackRecord
 
 BUCKET = "etcd-snapshots-abc123"
 OLDER_KEY = "etcd/snapshots/last-20270101T120000Z-r7-etcd-1.db"
@@ -148,3 +152,47 @@ def test_snapshot_of_production_gets_no_confirmation() -> None:
     deleted.set_status("CREATE_COMPLETE", "DELETE_COMPLETE")
 
     assert confirm_repeated_snapshot(account.connect(), "staging", NEWEST) == NEWEST
+
+
+def add_deleted_stack(account: FakeAccount, name: str = "etcd", *, year: int = 2026) -> StackRecord:
+    """Add a stack that was created from the newest snapshot in this year, and has been deleted since."""
+    stack = account.cloudformation.add_stack(name, parameters={"ClusterSize": "1", "RestoreFrom": NEWEST})
+    stack.details["CreationTime"] = datetime(year, 1, 1, tzinfo=UTC)
+
+    stack.set_status("CREATE_COMPLETE", "DELETE_IN_PROGRESS")
+    stack.add_event("Snapshots", ResourceRecord("AWS::S3::Bucket", f"bucket-{year}", "DELETE_SKIPPED"))
+    stack.set_status("DELETE_COMPLETE")
+    return stack
+
+
+def test_confirmation_names_the_stack_that_was_deleted_last() -> None:
+    account = FakeAccount()
+    for year in (2024, 2026, 2025):
+        add_deleted_stack(account, year=year)
+
+    assert confirm_repeated_snapshot(account.connect(), "etcd", NEWEST) == f"{NEWEST}@confirm-2"
+
+
+def test_only_deleted_clusters_of_the_same_name_that_ran_are_listed() -> None:
+    account = FakeAccount()
+    cluster = add_deleted_stack(account)
+    add_deleted_stack(account, "billing")
+    add_deleted_stack(account).parameters.clear()
+
+    failed = account.cloudformation.add_stack(parameters=cluster.parameters)
+    failed.add_event("Snapshots", ResourceRecord("AWS::S3::Bucket", "empty", "CREATE_COMPLETE"))
+    failed.set_status("ROLLBACK_COMPLETE", "DELETE_COMPLETE")
+
+    listed = list_deleted_stacks_that_ran(account.connect().client("cloudformation"), "etcd")
+
+    assert listed == [DeletedStack(cluster.id, NEWEST, "bucket-2026")]
+
+
+def test_restore_into_a_new_stack_honours_the_choice_for_leases() -> None:
+    account = FakeAccount()
+    account.responses["head_object"] = {"ContentLength": 1}
+    account.responses["get_object"] = build_error("AccessDenied", status=403)
+
+    account.run(f"etcd-resize restore {NEWEST} --leases keep --yes").check_exit_status()
+
+    assert account.cloudformation.find_stack("etcd").parameters["RestoreLeases"] == "keep"
