@@ -212,6 +212,8 @@ def check_alarms(facts: Facts) -> Item:
         return Item(
             ItemState.UNKNOWN, "CloudWatch has not said whether the actions of the alarms are enabled."
         )
+    if facts.schedules is None:
+        return Item(ItemState.UNKNOWN, "EventBridge has not said whether the health check is enabled.")
 
     return next((receiver for receiver in receivers if receiver.state == ItemState.DONE), receivers[0])
 

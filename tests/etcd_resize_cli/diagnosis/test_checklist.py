@@ -255,7 +255,7 @@ def test_health_is_unknown_while_the_stack_changes() -> None:
 
 def test_items_that_need_a_schedule_are_unknown_if_the_schedules_cannot_be_listed() -> None:
     summary = summarize(replace(build_facts(), schedules=None))
-    assert summary["snapshots"] == summary["snapshot-check"] == summary["restarts"] == "unknown"
+    assert summary == dict.fromkeys(("alarms", "snapshots", "snapshot-check", "restarts"), "unknown")
 
 
 @pytest.mark.parametrize("alarm_actions", [None, {}])
