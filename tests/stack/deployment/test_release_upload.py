@@ -36,6 +36,7 @@ def get_lines_after(heading: str, printed: str) -> list[str]:
     return [line.strip() for line in printed.partition(heading)[2].splitlines()]
 
 
+@pytest.mark.usefixtures("with_endpoint")  # The printed commands name no route table.
 def test_the_commands_that_the_upload_prints_create_a_cluster_and_change_its_size(
     playground: Playground, new_world: NewWorld, printed: str, tmp_path: Path
 ) -> None:
