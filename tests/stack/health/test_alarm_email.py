@@ -63,7 +63,10 @@ def test_stopped_member_causes_an_email_and_is_restarted_unless_that_is_paused(
     def wait_for_alarm_email(alarm: str) -> None:
         wait_until(lambda: "ALARM" in list_states(alarm), f"the email of {alarm}", timeout=480)
 
-    assert "RestartMembers=on" in desk.run_commands(pause)
+    list_values, turn_off = pause
+    assert "RestartMembers" not in desk.run_commands([list_values])
+    desk.run_commands([turn_off])
+    assert "RestartMembers=off" in desk.run_commands([list_values])
     desk.run_commands(stop, stop_values)
     with world.inject_fault("alarms"):
         wait_for_alarm_email("UnhealthyMembersAlarm")
