@@ -221,8 +221,9 @@ class AddressHistory:
 
 @pytest.mark.long
 def test_names_follow_the_voters_while_route_53_is_slow(
-    playground: Playground, new_world: Callable[[Playground, str], World]
+    empty_account: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
+    playground = empty_account  # A stack warns if an earlier one has had its name.
     world, pending_seconds = new_world(playground, "named"), 15
     with world.inject_fault("slow-dns", str(pending_seconds)):
         world.resize(1, StabilizationSeconds="1")
@@ -255,7 +256,7 @@ def test_names_follow_the_voters_while_route_53_is_slow(
 def test_names_move_only_to_a_zone_that_the_vpc_uses(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
-    world, route53, domain = new_world(playground, "moved"), playground.client("route53"), "etcd.moved.test"
+    world, route53, domain = new_world(playground, "zoned"), playground.client("route53"), "etcd.moved.test"
 
     def create_zone(name: str, reference: str, **options: object) -> str:
         created = route53.create_hosted_zone(Name=name, CallerReference=f"moved-{reference}", **options)
@@ -266,7 +267,7 @@ def test_names_move_only_to_a_zone_that_the_vpc_uses(
         return {record["Type"]: record["TTL"] for record in records if record["Type"] != "NS"}
 
     world.resize(1, Domain=domain)
-    assert list_ttls(playground.get_outputs("moved")["HostedZoneId"])["SOA"] == 10
+    assert list_ttls(playground.get_outputs("zoned")["HostedZoneId"])["SOA"] == 10
     public = create_zone("moved.test", "public")
     assert "did not resolve a new record in it" in world.deploy(1, HostedZoneId=public).reason
     private = create_zone("moved.test", "private", VPC={"VPCRegion": "us-east-1", "VPCId": playground.vpc_id})
@@ -274,7 +275,7 @@ def test_names_move_only_to_a_zone_that_the_vpc_uses(
     assert list_ttls(public) == {"SOA": 900}
     for zone, negative_ttl in ((private, 900), ("", 10)):
         world.resize(1, HostedZoneId=zone)
-        outputs = playground.get_outputs("moved")
+        outputs = playground.get_outputs("zoned")
         assert (outputs["Warnings"], list_ttls(outputs["HostedZoneId"])["SOA"]) == ("none", negative_ttl)
         assert resolve_records(playground, domain) == [world.get_machine(1).address]
     for zone in (public, private):
