@@ -373,13 +373,13 @@ def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCa
     night.desk.run_commands(["! etcd-resize resize 4"])
     assert night.world.status == "UPDATE_ROLLBACK_FAILED"
 
-    assert night.follow_advice() == ["etcd-resize role && etcd-resize repair"]
+    assert night.follow_advice() == ["etcd-resize repair"]  # The role is up to date.
     _, last_failure = night.run_status().split("etcd-resize --stack night repair was run at")
     assert "is not authorized to perform: ec2:DescribeVpcs" in last_failure
 
     iam.delete_role_policy(**policy)
     night.desk.run_commands(["etcd-resize repair --yes"])
-    assert night.follow_advice() == ["etcd-resize role && etcd-resize deploy HealAfterMinutes=45"]
+    assert night.follow_advice() == ["etcd-resize deploy HealAfterMinutes=45"]
     assert (night.world.status, night.world.fingerprint_machines()) == ("UPDATE_COMPLETE", members)
 
 
