@@ -51,6 +51,7 @@ SECTIONS_TESTED_ELSEWHERE = {
     "Raise the quota",
     "Get the alarms",
     "Get a new request",
+    "See who changed what",
     "Lost quorum",
     "Snapshots",
     "Keys were deleted by mistake",
