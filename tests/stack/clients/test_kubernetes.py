@@ -169,17 +169,36 @@ class KubernetesStack:
         self.registry.assert_still_writing()
 
     def run_changes(self, *commands: str) -> None:
-        """Run etcd-resize commands under traffic. Without retries, only a leader change may fail a write."""
+        """Run etcd-resize commands under traffic. Only a leader change or a defragmentation may fail a write."""
         with self.assert_nothing_lost(", ".join(commands)) as traffic:
             self.desk.run_commands([f"etcd-resize {command}" for command in commands])
 
         elections = read_leader_changes(self.world.playground)
+        pauses = self._read_defragmentations()
         for write in traffic.failed:
+            # A client can reconnect to a member that is being defragmented, and wait there for its whole timeout.
+            if "timed out" in write.message and any(
+                start - 1 <= write.started_at and write.failed_at <= end + 1 for start, end in pauses
+            ):
+                continue
+
             earliest = write.started_at - LEADER_CHANGE_TOLERANCE_SECONDS
             # A leader drops writes as soon as it begins a transfer, which is before the election.
             latest = max(write.failed_at, write.started_at + LEADER_CHANGE_TOLERANCE_SECONDS)
             assert DROPPED_WRITE_PATTERN.search(write.message), write
             assert any(earliest <= election <= latest for election in elections), write
+
+    def _read_defragmentations(self) -> list[tuple[float, float]]:
+        """Return the times at which each defragmentation of a current member has begun and ended."""
+        periods: list[tuple[float, float]] = []
+        for machine in self.world.machines:
+            log = (machine.folder / "etcd.log").read_text(encoding="utf-8")
+            stamps = re.findall(
+                r'"ts":"([^"]+)".*"msg":"(?:defragmenting|finished defragmenting directory)"', log
+            )
+            times = [datetime.fromisoformat(stamp).timestamp() for stamp in stamps]
+            periods += zip(times[::2], times[1::2], strict=True)
+        return periods
 
     @contextmanager
     def add_ballast(self, megabytes: int) -> Iterator[None]:
