@@ -46,7 +46,7 @@ def test_all_members_get_a_newer_image_automatically(
     enable_refresh_commands = ["etcd-resize role --whole-account", *deploy_commands]
     (pin_image_commands,) = read_command_blocks("docs/guides/replacing.md")["Stay on an image"]
     world = new_world(playground, "patched")
-    world.resize(3)
+    world.resize(3, RestartMembers="off")
     desk = DocShell(world, tmp_path)
     # A warm function caches image information for an hour.
     with world.inject_fault("cold", "patched-etcd-health"):
@@ -138,7 +138,7 @@ def test_new_cluster_installs_the_newest_published_patch_release(
 
 
 def assert_compromised_function_is_denied(role: Role) -> None:
-    """Assert that the role denies other SSM parameters, and reboots, which only HealAfterMinutes needs."""
+    """Assert that the role denies other SSM parameters, and reboots, which patching does not need."""
     _, partition, _, region, account, *_ = role.function.split(":")
     parameter = f"arn:{partition}:ssm:{region}:{account}:parameter/shop/image"
     instance = f"arn:{partition}:ec2:{region}:{account}:instance/i-0123456789abcdef0"
