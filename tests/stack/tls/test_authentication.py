@@ -47,7 +47,9 @@ def test_cluster_with_auth_is_resized_without_leaking_the_password(
 ) -> None:
     """The test runs the commands of docs/guides/etcd-auth.md."""
     (setup_commands,) = read_command_blocks("docs/guides/clients.md")["Set up etcdctl"]
-    (disable_auth_command,) = read_commands_inline("docs/guides/etcd-auth.md", "etcd-resize user disable")
+    (disable_auth_command,) = read_commands_inline(
+        "docs/guides/etcd-auth.md", "etcd-resize user disable-auth"
+    )
     secrets = playground.client("secretsmanager")
     secrets.create_secret(Name="auth/json", SecretString=json.dumps({"password": CHANGED_PASSWORD}))
     secrets.create_secret(Name="auth/wrong", SecretString=WRONG_CREDENTIAL)
