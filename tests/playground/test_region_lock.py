@@ -60,4 +60,5 @@ def test_command_in_a_denied_region_advises_another_region(capsys: pytest.Captur
             assert main([command]) == 1
             assert "If the account is locked to one region, add --region" in capsys.readouterr().err
         main(["list", "--region", "us-east-1"])
-        assert not capsys.readouterr().err
+        (note,) = capsys.readouterr().err.splitlines()
+        assert note.startswith("A deleted stack keeps its bucket")
