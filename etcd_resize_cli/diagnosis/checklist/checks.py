@@ -197,6 +197,14 @@ def check_alarms(facts: Facts) -> Item:
         if receiver.state == ItemState.OPEN:
             return receiver
 
+    if item := _find_silenced_alarms(facts):
+        return item
+
+    return next((receiver for receiver in receivers if receiver.state == ItemState.DONE), receivers[0])
+
+
+def _find_silenced_alarms(facts: Facts) -> Item | None:
+    """Return an open or unknown item unless the alarms are known to be able to fire and notify."""
     if muted := [name for name, is_enabled in (facts.alarm_actions or {}).items() if not is_enabled]:
         text = (
             f"The actions of {format_count(len(muted), 'alarm')} are disabled, so a failure can go unnoticed."
@@ -214,8 +222,7 @@ def check_alarms(facts: Facts) -> Item:
         )
     if facts.schedules is None:
         return Item(ItemState.UNKNOWN, "EventBridge has not said whether the health check is enabled.")
-
-    return next((receiver for receiver in receivers if receiver.state == ItemState.DONE), receivers[0])
+    return None
 
 
 def _check_email(address: str, topic: AlarmTopic) -> Item:
