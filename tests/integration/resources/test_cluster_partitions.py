@@ -3,8 +3,8 @@
 Each instance, the function and the client have their own network namespace. After each fault, all acknowledged
 writes must exist, the cluster must have the desired members, and the next resize must work.
 
-In rare runs, etcd refuses that resize with "unhealthy cluster". Look for a last "peer became inactive" in the leader's
-log: tests/scenarios/health/test_stale_links.py describes this fault of etcd.
+If etcd keeps refusing that resize with "unhealthy cluster", look for a last "peer became inactive" in the leader's
+log. tests/scenarios/health/test_stale_links.py describes this rare fault of etcd.
 """
 
 from __future__ import annotations

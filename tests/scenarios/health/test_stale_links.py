@@ -1,6 +1,6 @@
 """Test the manual's way out when etcd keeps counting a working connection as lost.
 
-etcd does that if a request to a peer fails after the streams to that peer have reconnected. Only a new connection
+etcd does that if a request to a peer fails after the streams to that peer have reconnected. A restart of the peer
 ends it: https://github.com/etcd-io/etcd/issues/14523
 """
 
