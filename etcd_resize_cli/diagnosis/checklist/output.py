@@ -24,7 +24,7 @@ INDENTATION = " " * len("unknown  ")
 
 
 def format_checklist(facts: Facts, checklist: Checklist, cost: str, width: int | None) -> Iterator[str]:
-    """Yield the lines of the checklist for a terminal with ``width`` columns, or None for a pipe."""
+    """Yield the lines of the checklist. ``width`` is the terminal's number of columns, or None for a pipe."""
     options = facts.situation.options
     yield _format_headline(facts.situation.name, checklist)
     yield ""
