@@ -85,6 +85,14 @@ class VersionedS3Service:
                 page.setdefault("Versions", []).append(entry | {"Size": len(version.body)})
         return page
 
+    def list_objects_v2(self, request: Document) -> Document:
+        contents = [
+            {"Key": key, "LastModified": version.written_at, "Size": len(version.body)}
+            for (key, version_id), version in self._get_bucket(request).versions.items()
+            if key.startswith(request.get("Prefix", "")) and version_id == "1" and version.body is not None
+        ]
+        return {"Contents": contents}
+
     def head_object(self, request: Document) -> Document:
         key = self._get_bucket(request).versions[request["Key"], request["VersionId"]].kms_key
         return {"SSEKMSKeyId": key} if key else {}
