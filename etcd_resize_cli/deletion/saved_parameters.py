@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.model.recovery.deleted_stacks import PERMANENT_CONFIRMATION
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.planning.recovery.recreation import DELETED_STACK_PAGE
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
@@ -13,7 +15,6 @@ from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deletion.saved_data import Recreation
 from etcd_resize_cli.deployment import release_template, saved_changes
-from etcd_resize_cli.deployment.earlier_stacks import is_snapshot_of_same_name
 from etcd_resize_cli.diagnosis import sizing
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import selection
@@ -37,10 +38,8 @@ def save_parameters(account: Account, recreation: Recreation, options: GlobalOpt
 
     others = {OVERRIDES_KEY: select_parameters(recreation), TAGS_KEY: saved_changes.get_own_tags(stack)}
     for environment in saved_changes.find_proven_environments(stack, options, account.region):
-        # An earlier snapshot of this stack would silently bring back old data.
         listed = _read_parameters(environment)
-        listed_snapshot = listed.restore_from
-        is_outdated = recreation.snapshot and is_snapshot_of_same_name(account, stack.name, listed_snapshot)
+        is_outdated = recreation.snapshot and _is_leftover_snapshot(listed, stack)
         asked = {RESTORE_PARAMETER: recreation.snapshot} if is_outdated else {}
 
         # The stack's quota can be too small for the snapshot. A listed value is the user's, so it stays.
@@ -81,6 +80,18 @@ def describe_unsaved_parameters(stack: Stack, options: GlobalOptions, region: st
         f"{environments[0].file} has not been updated, so a later sam deploy can create an empty cluster, or one with"
         f" old data. First read etcd-resize help {DELETED_STACK_PAGE}"
     )
+
+
+def _is_leftover_snapshot(listed: StackParameters, stack: Stack) -> bool:
+    """Return whether a file's ``RestoreFrom`` is left over from the stack's creation, and is no new choice."""
+    if listed.restore_from_with_confirmation.endswith(PERMANENT_CONFIRMATION):
+        return False
+
+    # Until a failed update has rolled back, the stack shows the value that it has refused.
+    if stack.status.is_update and not stack.status.is_complete:
+        return False
+
+    return listed.restore_from not in {"", "off"} and listed.restore_from == stack.parameters.restore_from
 
 
 def _had_cluster(recreation: Recreation) -> bool:
@@ -126,7 +137,13 @@ def _describe_next_deployment(recreation: Recreation, environment: Environment) 
         yield f"With {location}, sam deploy creates the cluster again from its newest snapshot."
         return
     else:
-        yield f"Warning: RestoreFrom in {location} lacks the newest data, and sam deploy would restore it."
+        yield (
+            f"Warning: with {location}, sam deploy would restore {format_name(listed.restore_from)}, which lacks the"
+            " deleted stack's later writes."
+        )
 
     if recreation.snapshot and recreation.has_survivors is False:
-        yield f'To get the data back with sam, first set "{RESTORE_PARAMETER}={recreation.snapshot}" there.'
+        yield (
+            "To get the deleted stack's data with sam instead, first set"
+            f' "{RESTORE_PARAMETER}={recreation.snapshot}" there.'
+        )

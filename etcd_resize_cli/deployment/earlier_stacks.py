@@ -10,9 +10,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code
 from etcd_resize.aws.queries import list_deleted_stacks_that_ran
-from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.recovery import snapshot_names
-from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
 from etcd_resize.planning.recovery import recreation
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, iter_deleted_stacks
 from etcd_resize_cli.cloud.s3 import snapshots
@@ -96,36 +94,6 @@ def confirm_repeated_snapshot(account: Account, name: str, uri: str) -> str:
     """Return the value of ``RestoreFrom`` with which a new stack accepts a snapshot that the user has just named."""
     with denials.skip_on_error(_LOOKUP_PURPOSE, CommandError, warn_if_denied=False):
         deleted = list_deleted_stacks_that_ran(account.client("cloudformation"), name)
-        is_repeated = recreation.is_unconfirmed_repetition(uri, deleted)
-        if is_repeated and recreation.may_be_snapshot_of_earlier_stack(uri, deleted):
+        if recreation.is_unconfirmed_repetition(uri, deleted):
             return deleted[0].add_confirmation(uri)
     return uri
-
-
-def is_snapshot_of_same_name(account: Account, name: str, uri: str) -> bool:
-    """Return whether a snapshot is known to be from a stack of this name, in this account and region."""
-    bucket, key = parse_s3_uri(uri)
-    if key.startswith(f"{account.account_id}/{account.region}/{name}/{SNAPSHOTS_PREFIX}"):
-        return True  # This is a copy in SnapshotCopyBucket.
-    if not recreation.is_snapshot_key(key):
-        return False
-
-    with denials.skip_on_error(_LOOKUP_PURPOSE, CommandError, warn_if_denied=False):
-        # The bucket's name outlasts the 90 days for which CloudFormation remembers a deleted stack.
-        if recreation.is_bucket_named_after_stack(bucket, name):
-            return not _is_bucket_of_another_account(account, bucket)
-
-        # CloudFormation shortens a long stack name in the bucket's name.
-        buckets = (stack.outputs.get("SnapshotsBucket") for stack in iter_deleted_stacks(account, name))
-        return bucket in buckets
-    return False
-
-
-def _is_bucket_of_another_account(account: Account, bucket: str) -> bool:
-    """Return whether a bucket may belong to another account, whose stack can have the same name."""
-    try:
-        account.client("s3").head_bucket(Bucket=bucket, ExpectedBucketOwner=account.account_id)
-    except ClientError as error:
-        denials.dismiss(error)
-        return get_error_code(error) not in NOT_FOUND_CODES
-    return False

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from etcd_resize.model.recovery.deleted_stacks import PERMANENT_CONFIRMATION, remove_confirmation
 from etcd_resize_cli.cloud.network.networks import VPC_SPECIFIC_PARAMETERS
 
 CLIENT_RANGE_CONDITIONS = ("Tls", "ClientSecurityGroupId")
@@ -45,6 +46,13 @@ def plan_save(
 ) -> SavePlan:
     """Plan the save in an environment that has the ``listed`` values, and had the ``initial`` ones as the run began."""
     asked = {name: value for name, value in offered.asked.items() if value != listed.get(name)}
+    # A restore confirms its snapshot once, which must not end a test cluster's permanent confirmation.
+    if (
+        listed.get("RestoreFrom")
+        == remove_confirmation(asked.get("RestoreFrom", "")) + PERMANENT_CONFIRMATION
+    ):
+        asked.pop("RestoreFrom", None)
+
     others = {name: value for name, value in offered.others.items() if name not in offered.asked}
 
     differences = {name: value for name, value in others.items() if value != listed.get(name, value)}

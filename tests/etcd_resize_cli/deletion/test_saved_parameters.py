@@ -13,6 +13,7 @@ from etcd_resize_cli.deletion.saved_data import Recreation
 from etcd_resize_cli.deletion.saved_parameters import save_parameters
 from etcd_resize_cli.samconfig.files import read_environments
 from tests.support.account.fake_account import FakeAccount
+from tests.support.account.services import build_error
 from tests.support.account.services.stacks import StackRecord
 
 BUCKET = "etcd-snapshots-second"
@@ -59,20 +60,57 @@ def test_deletion_saves_the_parameters_and_warns_of_an_empty_cluster(
     assert output.splitlines()[-1].startswith(f"etcd-resize restore {NEWEST} ")
 
 
-@pytest.mark.usefixtures("stack")
 @pytest.mark.parametrize(
-    ("vpc", "before", "after"),
-    [("vpc-1", EARLIER, NEWEST), ("vpc-1", FOREIGN, FOREIGN), ("vpc-2", EARLIER, EARLIER)],
+    ("started_from", "listed"),
+    [(EARLIER, EARLIER), (FOREIGN, FOREIGN), (f"{EARLIER}@confirm-1", f"{EARLIER}@confirm-1")],
 )
-def test_second_deletion_does_not_silently_bring_back_old_data(
-    account: FakeAccount, vpc: str, before: str, after: str
+def test_deletion_replaces_the_snapshot_from_which_the_stack_has_started(
+    account: FakeAccount, stack: StackRecord, started_from: str, listed: str
 ) -> None:
-    write_parameters(VpcId=vpc, RestoreFrom=before)
+    stack.parameters["RestoreFrom"] = started_from
+    write_parameters(VpcId="vpc-1", RestoreFrom=listed)
 
     output = account.run("etcd-resize delete --yes").stdout
 
-    assert read_parameters()["RestoreFrom"] == after
-    assert ("lacks the newest data" in output) == (after != NEWEST)
+    assert read_parameters()["RestoreFrom"] == NEWEST
+    assert "again from its newest snapshot" in output
+
+
+@pytest.mark.parametrize(
+    ("started_from", "listed", "status", "vpc"),
+    [
+        ("", EARLIER, "CREATE_COMPLETE", "vpc-1"),
+        (EARLIER, f"s3://{BUCKET}/etcd/snapshots/20270201T090000Z-r5-etcd-1.db", "UPDATE_COMPLETE", "vpc-1"),
+        (f"{EARLIER}@confirm-always", f"{EARLIER}@confirm-always", "CREATE_COMPLETE", "vpc-1"),
+        (EARLIER, EARLIER, "UPDATE_FAILED", "vpc-1"),
+        (EARLIER, EARLIER, "UPDATE_ROLLBACK_FAILED", "vpc-1"),
+        (EARLIER, EARLIER, "CREATE_COMPLETE", "vpc-2"),
+    ],
+    ids=["empty stack", "earlier hour", "test cluster", "refused update", "failed rollback", "another stack"],
+)
+def test_deletion_keeps_any_other_snapshot_and_says_what_it_lacks(
+    account: FakeAccount, stack: StackRecord, started_from: str, listed: str, status: str, vpc: str
+) -> None:
+    stack.parameters["RestoreFrom"] = started_from
+    stack.status = status
+    write_parameters(VpcId=vpc, RestoreFrom=listed)
+
+    output = account.run("etcd-resize delete --yes").stdout
+
+    assert read_parameters()["RestoreFrom"] == listed
+    assert f"would restore {listed.partition('@')[0]}, which lacks" in output
+
+
+@pytest.mark.parametrize("value", ["", "off"])
+def test_deletion_keeps_the_choice_of_an_empty_cluster(
+    account: FakeAccount, stack: StackRecord, value: str
+) -> None:
+    stack.parameters["RestoreFrom"] = value
+    write_parameters(VpcId="vpc-1", RestoreFrom=f'"{value}"')
+
+    account.run("etcd-resize delete --yes").check_exit_status()
+
+    assert read_parameters()["RestoreFrom"] == value
 
 
 def test_deletion_without_a_known_snapshot_keeps_the_listed_one(
@@ -123,3 +161,17 @@ def test_stack_joins_again_unless_its_cluster_is_gone(
     is_gone = has_survivors is False
     assert ("ExistingEndpoints" not in read_parameters()) == is_gone
     assert ("RestoreFrom=" in capsys.readouterr().out) == is_gone
+
+
+def test_restore_keeps_the_permanent_confirmation_of_its_snapshot(
+    account: FakeAccount, stack: StackRecord
+) -> None:
+    stack.set_status("CREATE_COMPLETE", "DELETE_COMPLETE")
+    account.responses["head_object"] = {"ContentLength": 1}
+    account.responses["get_object"] = build_error("AccessDenied", status=403)
+    write_parameters(VpcId="vpc-1", RestoreFrom=f"{EARLIER}@confirm-always")
+
+    account.run(f"etcd-resize restore {EARLIER} --yes").check_exit_status()
+
+    assert account.cloudformation.find_stack("etcd").parameters["RestoreFrom"] == f"{EARLIER}@confirm-1"
+    assert read_parameters()["RestoreFrom"] == f"{EARLIER}@confirm-always"

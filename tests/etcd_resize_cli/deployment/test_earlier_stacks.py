@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.aws.queries import list_deleted_stacks_that_ran
 from etcd_resize.model.recovery.deleted_stacks import DeletedStack
-from etcd_resize_cli.deployment.earlier_stacks import confirm_repeated_snapshot, is_snapshot_of_same_name
+from etcd_resize_cli.deployment.earlier_stacks import confirm_repeated_snapshot
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCOUNT_ID, REGION, build_error
 from tests.support.account.services.stacks import ResourceRecord, StackRecord
@@ -90,25 +90,23 @@ def test_new_stack_warns_if_it_lacks_the_newest_data(
     assert (f"The newest is:\n  {NEWEST}" in terminal.output) == warns
 
 
-@pytest.mark.parametrize(
-    ("uri", "expected"),
-    [
-        (NEWEST, True),
-        (f"s3://etcd-snapshots-deleted/{NEWEST_KEY}", True),
-        (f"s3://copies/{ACCOUNT_ID}/{REGION}/{NEWEST_KEY}", True),
-        (f"s3://copies/999999999999/{REGION}/{NEWEST_KEY}", False),
-        (f"s3://etcd-prod-snapshots-abc123/{NEWEST_KEY}", False),
-        (f"s3://{BUCKET}/uploads/seed.db", False),
-    ],
-)
-def test_snapshot_is_recognized_by_its_location(account: FakeAccount, uri: str, *, expected: bool) -> None:
-    assert is_snapshot_of_same_name(account.connect(), "etcd", uri) == expected
+def test_update_prints_the_stacks_warnings_only_if_they_have_changed() -> None:
+    account = FakeAccount()
+    stack = account.cloudformation.add_stack(
+        parameters={"ClusterSize": "3"}, outputs={"Warnings": "a deleted stack may have left data"}
+    )
 
+    def warn_of_zone(_: dict[str, str]) -> str:
+        stack.outputs["Warnings"] = "one zone is critical"
+        return ""
 
-def test_stack_of_the_same_name_in_another_account_is_not_an_earlier_one(account: FakeAccount) -> None:
-    account.responses["head_bucket"] = build_error("403", status=403)
+    unrelated = account.run("etcd-resize deploy --yes SnapshotRetentionDays=3")
+    stack.apply_parameters = warn_of_zone
+    related = account.run("etcd-resize deploy --yes SnapshotRetentionDays=4")
 
-    assert not is_snapshot_of_same_name(account.connect(), "etcd", NEWEST)
+    assert unrelated.exit_status == 0
+    assert "may have left data" not in unrelated.output
+    assert "Warning: one zone is critical" in related.output
 
 
 @pytest.mark.parametrize(
@@ -144,14 +142,14 @@ def test_restore_confirms_the_snapshot_of_a_deleted_stack_that_ran(
     assert account.cloudformation.find_stack("etcd").parameters["RestoreFrom"] == NEWEST + confirmation
 
 
-def test_snapshot_of_production_gets_no_confirmation() -> None:
+def test_snapshot_of_another_stack_is_confirmed_too() -> None:
     account = FakeAccount()
     deleted = account.cloudformation.add_stack(
         "staging", parameters={"ClusterSize": "1", "RestoreFrom": NEWEST}
     )
     deleted.set_status("CREATE_COMPLETE", "DELETE_COMPLETE")
 
-    assert confirm_repeated_snapshot(account.connect(), "staging", NEWEST) == NEWEST
+    assert confirm_repeated_snapshot(account.connect(), "staging", NEWEST) == f"{NEWEST}@confirm-1"
 
 
 def add_deleted_stack(account: FakeAccount, name: str = "etcd", *, year: int = 2026) -> StackRecord:

@@ -5,11 +5,8 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 
-import boto3
 import pytest
-from botocore.stub import Stubber
 
-from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Forbidden, Refused
 from etcd_resize.model.recovery.deleted_stacks import DeletedStack, remove_confirmation
 from etcd_resize.model.specs import RestoreSnapshot
@@ -45,19 +42,18 @@ class StackAfterDeletion(FakeStack):
         super().__post_init__()
 
 
-def create_stack(restore_from: str, *deleted: DeletedStack, is_foreign: bool = False) -> FakeStack:
+def create_stack(restore_from: str, *deleted: DeletedStack) -> FakeStack:
     uri = remove_confirmation(restore_from)
-    bucket = FakeBucket(
-        restorations={uri: RestoreSnapshot(uri, CHECKSUM, 4096)},
-        objects_of_other_accounts={uri} if is_foreign else set(),
-    )
+    bucket = FakeBucket(restorations={uri: RestoreSnapshot(uri, CHECKSUM, 4096)})
     return StackAfterDeletion(settings={"RestoreFrom": restore_from}, bucket=bucket, deleted=list(deleted))
 
 
 def read_confirmation_from_refusal(restore_from: str, *deleted: DeletedStack) -> str:
-    with pytest.raises(Refused, match=r"may have left newer data.*snapshot --list") as refusal:
+    with pytest.raises(
+        Refused, match=r"may have left newer data.*snapshot --list.*@confirm-.*test cluster"
+    ) as refusal:
         create_stack(restore_from, *deleted)
-    return re.findall(r"RestoreFrom=(\S+)$", str(refusal.value))[0]
+    return re.findall(r"RestoreFrom=(\S+)", str(refusal.value))[0]
 
 
 @pytest.mark.parametrize(
@@ -72,23 +68,16 @@ def test_leftover_snapshot_is_refused_until_it_is_confirmed(deleted: tuple[Delet
 
 
 @pytest.mark.parametrize(
-    ("uri", "bucket"),
+    "uri",
     [
-        (f"s3://copies/000000000000/eu-west-1/{KEY}", ""),
-        (f"s3://shortened-name/{KEY}", "shortened-name"),
+        f"s3://copies/000000000000/us-east-1/{KEY}",
+        f"s3://etcd-prod-snapshots-abc/{KEY}",
+        "s3://my-bucket/snapshots/existing.db",
     ],
+    ids=["lost region", "another stack", "migration"],
 )
-def test_leftover_is_recognized_in_a_bucket_of_any_name(uri: str, bucket: str) -> None:
-    deleted = (build_deleted_stack("second", uri), DeletedStack(FIRST.id, bucket=bucket))
-
-    assert read_confirmation_from_refusal(uri, *deleted).startswith(uri)
-
-
-def test_leftover_copy_is_refused_although_another_account_owns_its_bucket() -> None:
-    uri = f"s3://copies/000000000000/eu-west-1/{KEY}"
-
-    with pytest.raises(Refused, match="may have left newer data"):
-        create_stack(uri, build_deleted_stack("second", uri), is_foreign=True)
+def test_leftover_snapshot_is_refused_wherever_it_is(uri: str) -> None:
+    assert read_confirmation_from_refusal(uri, build_deleted_stack("second", uri)).startswith(uri)
 
 
 def test_confirmation_expires_with_the_next_deletion() -> None:
@@ -103,7 +92,7 @@ def test_update_may_drop_the_confirmation_but_not_change_the_snapshot() -> None:
     world = create_stack(SECOND.add_confirmation(JANUARY), SECOND, FIRST)
     world.create_cluster(1)
 
-    with pytest.raises(Refused, match="only for a new cluster"):
+    with pytest.raises(Refused, match=f"only for a new cluster.* restore {FEBRUARY} "):
         world.send_settings_event(RestoreFrom=FEBRUARY)
     assert world.send_settings_event(RestoreFrom=JANUARY)["Warnings"] == "none"
 
@@ -115,20 +104,15 @@ def test_newest_snapshot_needs_no_confirmation() -> None:
     assert "deleted stack" not in world.send_settings_event()["Warnings"]
 
 
-@pytest.mark.parametrize(
-    ("uri", "is_foreign"),
-    [
-        (f"s3://etcd-prod-snapshots-abc/{KEY}", False),
-        (f"s3://etcd-snapshots-abc/{KEY}", True),
-        (f"s3://copies/999999999999/eu-west-1/{KEY}", False),
-        ("s3://etcd-snapshots-first/uploads/seed.db", False),
-    ],
-)
-def test_staging_stack_starts_from_the_same_snapshot_again(uri: str, *, is_foreign: bool) -> None:
-    world = create_stack(uri, build_deleted_stack("second", uri), FIRST, is_foreign=is_foreign)
+def test_permanent_confirmation_holds_only_while_it_is_given() -> None:
+    always = f"{JANUARY}@confirm-always"
+    deleted = (build_deleted_stack("third", always), SECOND, FIRST)
+
+    world = create_stack(always, *deleted)
     world.create_cluster(1)
 
     assert "deleted stack" not in world.send_settings_event()["Warnings"]
+    assert read_confirmation_from_refusal(JANUARY, deleted[0]) == f"{JANUARY}@confirm-third"
 
 
 @pytest.mark.parametrize("restore_from", ["", "off"])
@@ -151,17 +135,3 @@ def test_denied_lookup_blocks_no_creation(restore_from: str, monkeypatch: pytest
     world.create_cluster(1)
 
     assert "deleted stack" not in world.send_settings_event()["Warnings"]
-
-
-def test_s3_tells_whether_the_account_owns_the_bucket() -> None:
-    s3 = boto3.client("s3", "eu-west-1", aws_access_key_id="unused", aws_secret_access_key="unused")
-    folder = RestoreFolder("journal")
-    folder.__dict__["_s3"] = s3
-    request = {"Bucket": "etcd-snapshots-first", "Key": KEY, "ExpectedBucketOwner": "000000000000"}
-
-    with Stubber(s3) as stubber:
-        stubber.add_response("head_object", {}, request)
-        stubber.add_client_error("head_object", "403", http_status_code=403)
-
-        assert folder.is_in_bucket_of_account(JANUARY, "000000000000")
-        assert not folder.is_in_bucket_of_account(JANUARY, "999999999999")

@@ -13,9 +13,10 @@ from playground.load.world import World
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 
-pytestmark = [pytest.mark.long, pytest.mark.stack]
+pytestmark = pytest.mark.stack
 
 
+@pytest.mark.long
 def test_cluster_comes_back_as_it_was_after_each_deletion(
     empty_account: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
@@ -65,3 +66,42 @@ def test_cluster_comes_back_as_it_was_after_each_deletion(
     shell.run_commands([*create_role, *sam_deploy])
     assert_cluster_is_back("February")
     delete_cluster_and_role("March")
+
+
+@pytest.mark.ci
+def test_data_comes_back_after_an_empty_stack_has_taken_the_name(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "mistaken")
+    shell = DocShell(world, tmp_path)
+    samconfig = tmp_path / "samconfig.toml"
+
+    def replace_in_samconfig(old: str, new: str) -> None:
+        text = samconfig.read_text()
+        assert old in text
+        samconfig.write_text(text.replace(old, new))
+
+    def deploy_and_get_bucket() -> str:
+        shell.deploy(["sam deploy"])
+        return playground.get_outputs(world.stack)["SnapshotsBucket"]
+
+    parameters = shell.build_substitutions()[" …"].split()
+    replace_in_samconfig('"ClusterSize=3",', "".join(f'"{item}",' for item in ["ClusterSize=1", *parameters]))
+    real_bucket = deploy_and_get_bucket()
+    report = shell.run_commands(["etcd-resize etcdctl put /data production", "etcd-resize delete --yes"])
+    (snapshot,) = re.findall(r"s3://\S+\.db", report.splitlines()[-1])
+
+    empty_bucket = deploy_and_get_bucket()
+    assert real_bucket in playground.get_outputs(world.stack)["Warnings"]
+
+    replace_in_samconfig('"ClusterSize=1",', f'"ClusterSize=1", "RestoreFrom={snapshot}",')
+    shell.run_commands(["! sam deploy"])
+    assert f"restore {snapshot} " in shell.run_commands(["etcd-resize why"])
+    assert f"would restore {snapshot}" in shell.run_commands(["etcd-resize delete --yes"])
+
+    restored_bucket = deploy_and_get_bucket()
+    value = shell.run_commands(["etcd-resize etcdctl get /data --print-value-only"])
+    assert value.split()[-1] == "production"
+
+    shell.run_commands([f"etcd-resize purge {empty_bucket} --yes"])
+    assert set(world.list_buckets()) == {real_bucket, restored_bucket}

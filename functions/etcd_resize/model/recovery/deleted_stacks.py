@@ -1,6 +1,6 @@
-"""Define a deleted stack that had a cluster, and the spelling of ``RestoreFrom`` that confirms an older snapshot.
+"""Define a deleted stack that had a cluster, and the spellings of ``RestoreFrom`` that confirm an older snapshot.
 
-A confirmation names the last deleted stack, so it expires with the next deletion, even if it stays in a file.
+A single confirmation names the last deleted stack, so it expires with the next deletion, even if it stays in a file.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from dataclasses import dataclass
 
 CONFIRMATION_SEPARATOR = "@confirm-"
 """Separates the snapshot's URI from the confirmation. ``template.yaml`` splits the parameter here, too."""
+PERMANENT_CONFIRMATION = f"{CONFIRMATION_SEPARATOR}always"
+"""Ends the ``RestoreFrom`` of a test cluster that starts from the same snapshot after each deletion."""
 
 
 @dataclass(frozen=True)

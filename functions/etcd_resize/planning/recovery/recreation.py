@@ -5,56 +5,29 @@ In each function, ``deleted`` holds the deleted stacks of that name, newest firs
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.aws.stack_description import parse_stack_name
-from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.formats.text import format_command
-from etcd_resize.model.recovery.deleted_stacks import DeletedStack, remove_confirmation
-from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX, STACK_BUCKET_PATTERN
+from etcd_resize.model.recovery.deleted_stacks import (
+    PERMANENT_CONFIRMATION,
+    DeletedStack,
+    remove_confirmation,
+)
 
 DELETED_STACK_PAGE = "docs/incidents/deleted-stack.md"
+TEST_CLUSTER_PAGE = "docs/guides/environments.md"
 
 
 def is_unconfirmed_repetition(restore_from: str, deleted: Sequence[DeletedStack]) -> bool:
     """Return whether a deleted stack has started from the same snapshot, and no current confirmation is given."""
+    if restore_from.endswith(PERMANENT_CONFIRMATION):
+        return False
+
     snapshot = remove_confirmation(restore_from)
     is_repeated = any(remove_confirmation(stack.restore_from) == snapshot for stack in deleted)
     return is_repeated and restore_from != deleted[0].add_confirmation(snapshot)
-
-
-def is_snapshot_of_earlier_stack(snapshot: str, deleted: Sequence[DeletedStack]) -> bool:
-    """Return whether the location of a snapshot proves that a stack of this name, account and region has taken it."""
-    bucket, key = parse_s3_uri(snapshot)
-    if any(stack.bucket == bucket for stack in deleted):
-        return is_snapshot_key(key)
-
-    region, account = deleted[0].id.split(":")[3:5]
-    copy_folder = f"{account}/{region}/{parse_stack_name(deleted[0].id)}/{SNAPSHOTS_PREFIX}"
-    return key.startswith(copy_folder)
-
-
-def may_be_snapshot_of_earlier_stack(snapshot: str, deleted: Sequence[DeletedStack]) -> bool:
-    """Return whether a stack of this name has taken a snapshot, though possibly in another account.
-
-    The bucket's name outlasts the 90 days for which CloudFormation remembers a deleted stack.
-    """
-    bucket, key = parse_s3_uri(snapshot)
-    has_matching_name = is_bucket_named_after_stack(bucket, parse_stack_name(deleted[0].id))
-    return (has_matching_name and is_snapshot_key(key)) or is_snapshot_of_earlier_stack(snapshot, deleted)
-
-
-def is_snapshot_key(key: str) -> bool:
-    """Return whether an S3 key is in the folder in which a stack stores its own snapshots."""
-    return re.fullmatch(rf"[^/]+/{SNAPSHOTS_PREFIX}[^/]+", key) is not None
-
-
-def is_bucket_named_after_stack(bucket: str, stack_name: str) -> bool:
-    """Return whether CloudFormation could have chosen this name for a stack's snapshot bucket, in any account."""
-    match = STACK_BUCKET_PATTERN.fullmatch(bucket)
-    return match is not None and match["stack"] == stack_name.lower()
 
 
 def describe_leftover_snapshot(snapshot: str, last: DeletedStack) -> Problem:
@@ -65,7 +38,8 @@ def describe_leftover_snapshot(snapshot: str, last: DeletedStack) -> Problem:
         " left newer data",
         "delete this failed stack. Then set RestoreFrom to the newest snapshot, which you find with"
         " etcd-resize snapshot --list. To confirm the older data instead, set"
-        f" RestoreFrom={format_command(last.add_confirmation(snapshot))}",
+        f" RestoreFrom={format_command(last.add_confirmation(snapshot))} for this creation. For a test cluster that"
+        f" always starts from one snapshot, see {TEST_CLUSTER_PAGE}",
     )
 
 

@@ -76,9 +76,6 @@ class FakeBucket(StateStore, KeyStore):
     """The newest snapshot of each cluster."""
     documents: dict[str, bytes] = field(default_factory=dict)
     """The UserData that was too large for a response, by its presigned URL."""
-    account_id: str = "000000000000"
-    """The account that owns all objects except ``objects_of_other_accounts``."""
-    objects_of_other_accounts: set[str] = field(default_factory=set)
     restorations: dict[str, RestoreSnapshot] = field(default_factory=dict)
     """The snapshots that can be restored, by URI."""
     surveys: dict[str, LeaseSummary] = field(default_factory=dict)
@@ -204,9 +201,6 @@ class FakeBucket(StateStore, KeyStore):
         if uri not in self.user_documents:
             raise Refused(f"cannot read {uri}: NoSuchKey", remedy="")
         return self.user_documents[uri][:max_bytes]
-
-    def is_in_bucket_of_account(self, uri: str, account: str) -> bool:
-        return account == self.account_id and uri not in self.objects_of_other_accounts
 
     def describe_snapshot(self, uri: str) -> RestoreSnapshot:
         self._raise_if_broken()
