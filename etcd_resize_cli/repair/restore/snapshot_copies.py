@@ -39,17 +39,25 @@ NON_TRANSFERABLE_PARAMETERS = {
     "SnapshotCopyKeyArn",
 }
 """The parameters of the lost stack that do not apply to the new stack."""
+IDENTITY_PARAMETERS = {"ClusterName", "TlsAuthorities"}
+"""The parameters that must match the copy's certificate authority, so that no environment overrides them."""
 
 
 def find_snapshot_and_build_new_stack_parameters(
-    account: Account, address: str, assignments: Sequence[str], echo: Callable[[str], None]
+    account: Account,
+    address: str,
+    assignments: Sequence[str],
+    echo: Callable[[str], None],
+    configured: Mapping[str, str] | None = None,
 ) -> list[str]:
     """Return the ``NAME=VALUE`` parameters for a new stack that starts from a snapshot.
 
     ``address`` is the S3 URI of a snapshot, or of a folder whose newest snapshot is used. If the snapshot is a copy
     in a ``SnapshotCopyBucket``, the new stack inherits the parameters and the CA of the stack that made the copy.
-    The user's ``assignments`` take precedence. Raise CommandError if the bucket cannot be read, or is in another
-    region.
+    The user's ``assignments`` take precedence. The result omits the copy's values for the parameters that the chosen
+    environment has ``configured``, except for ``IDENTITY_PARAMETERS``.
+
+    Raise CommandError if the bucket cannot be read, or is in another region.
     """
     bucket, key = parse_s3_uri(address)
     if key and not key.endswith("/") and not COPY_KEY_PATTERN.fullmatch(key):
@@ -87,19 +95,22 @@ def find_snapshot_and_build_new_stack_parameters(
         )
 
     echo(f"The cluster starts from s3://{bucket}/{snapshot}")
-    new_parameters = {
-        "RestoreFrom": f"s3://{bucket}/{snapshot}",
-        **filter_transferable_parameters(lost_parameters, account),
-    }
-    if f"{folder}{AUTHORITY_EXPORT_FILE}" in keys:
+    stored = filter_transferable_parameters(lost_parameters, account)
+    configured = {name: value for name, value in (configured or {}).items() if name not in requested}
+    inherited = _omit_overridden_parameters(stored, configured, echo)
+    new_parameters = {"RestoreFrom": f"s3://{bucket}/{snapshot}", **inherited}
+
+    # A stack without TLS refuses a certificate authority.
+    wants_tls = StackParameters(configured | requested).has_tls
+    if wants_tls and f"{folder}{AUTHORITY_EXPORT_FILE}" in keys:
         new_parameters["ExistingTlsBucketKey"] = f"{bucket}/{folder}{AUTHORITY_EXPORT_FILE}"
-    elif StackParameters(lost_parameters).has_tls:
+    elif wants_tls and StackParameters(lost_parameters).has_tls:
         echo("There is no copy of its certificate authority, so clients need the new client certificate.")
 
     if left_out := [
         name
         for name, value in lost_parameters.items()
-        if value and name not in {*new_parameters, *REPLACEMENT_MARKER_PARAMETERS}
+        if value and name not in {*stored, *new_parameters, *REPLACEMENT_MARKER_PARAMETERS}
     ]:
         echo(f"Parameters of the lost region are left out: {', '.join(left_out)}")
 
@@ -113,6 +124,23 @@ def find_snapshot_and_build_new_stack_parameters(
         *(f"{name}={value}" for name, value in new_parameters.items() if name not in requested),
         *assignments,
     ]
+
+
+def _omit_overridden_parameters(
+    stored: Mapping[str, str], configured: Mapping[str, str], echo: Callable[[str], None]
+) -> dict[str, str]:
+    """Return the parameters of a copy that the environment does not override, and report where the two differ."""
+    overridden = configured.keys() - IDENTITY_PARAMETERS
+    different = [name for name, value in stored.items() if configured.get(name, value) != value]
+
+    # The values are not shown, because some of them can hold a secret.
+    if names := [name for name in different if name in overridden]:
+        echo(f"The environment overrides these parameters of the copy: {', '.join(names)}")
+
+    for name in sorted(IDENTITY_PARAMETERS.intersection(different)):
+        echo(f"The copy's {name}={stored[name]} is kept, although the environment has another value.")
+
+    return {name: value for name, value in stored.items() if name not in overridden}
 
 
 def _require_restore_of_data_only(

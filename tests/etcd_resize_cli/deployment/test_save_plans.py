@@ -265,18 +265,71 @@ def test_restore_in_another_region_or_account_ignores_the_environment(
     assert "does not get its parameters" in output
 
 
-def test_parameters_of_a_copy_win_over_the_environment_and_do_not_replace_its_values(
+def add_copy(account: FakeAccount, monkeypatch: pytest.MonkeyPatch, **stored: str) -> None:
+    """Add the bucket ``copies`` with a snapshot, a certificate authority and the ``stored`` parameters."""
+    folder = f"{ACCOUNT_ID}/us-east-1/etcd/"
+    account.s3.add_object("copies", f"{folder}snapshots/20270104T140000Z-r1-etcd-1.db", b"data")
+    account.s3.add_object("copies", f"{folder}parameters.json", json.dumps(stored).encode())
+    account.s3.add_object("copies", f"{folder}authority.json", b"{}")
+    monkeypatch.setattr("etcd_resize_cli.cloud.s3.snapshots.open_snapshot", lambda *_: None)
+
+
+def test_command_line_wins_over_the_environment_and_that_over_a_copy(
     account: FakeAccount, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = f"{ACCOUNT_ID}/us-east-1/etcd/"
-    account.s3.buckets["copies"] = account.region
-    account.s3.add_object("copies", f"{folder}snapshots/20270104T140000Z-r1-etcd-1.db", b"data")
-    account.s3.add_object("copies", f"{folder}parameters.json", b'{"VolumeSize": "40"}')
-    write_file(format_environment(VolumeSize="77", ClusterSize="1"))
-    monkeypatch.setattr("etcd_resize_cli.cloud.s3.snapshots.open_snapshot", lambda *_: None)
+    stored = {"ClusterSize": "5", "VolumeSize": "40", "ProxyMemory": "1024", "SnapshotRetentionDays": "9"}
+    stored |= {"ClientCidr": "172.31.0.0/16", "AlarmEmail": "pager@example.com"}
+    add_copy(account, monkeypatch, **stored)
+    configured = {"VolumeSize": "77", "ProxyMemory": "1024", "ClientCidr": NARROW_RANGE}
+    write_file(format_environment(ClusterSize="3", AlarmEmail='""', **configured))
+
+    output = run(account, "restore s3://copies ClusterSize=1 --config-env default")
+
+    expected = stored | configured | {"ClusterSize": "1", "AlarmEmail": ""}
+    assert get_sent_parameters(account).items() >= expected.items()
+    assert "overrides these parameters of the copy: VolumeSize, ClientCidr, AlarmEmail\n" in output
+    assert "is kept" not in output
+    assert "left out" not in output
+
+
+def test_name_and_authorities_stay_the_copys_and_do_not_replace_those_in_the_file(
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stored = {"ClusterName": "orders", "TlsAuthorities": "2"}
+    configured = {"ClusterName": "drill", "TlsAuthorities": "1"}
+    add_copy(account, monkeypatch, **stored)
+    write_file(format_environment(**configured))
 
     output = run(account, "restore s3://copies --config-env default")
 
-    assert get_sent_parameters(account).items() >= {"VolumeSize": "40", "ClusterSize": "1"}.items()
-    assert read_parameters()["VolumeSize"] == "77"
-    assert "VolumeSize 77 (stack: 40)" in output
+    assert get_sent_parameters(account).items() >= stored.items()
+    assert get_sent_parameters(account)["ExistingTlsBucketKey"].endswith("/authority.json")
+    assert read_parameters().items() >= configured.items()
+    assert "The copy's ClusterName=orders is kept" in output
+    assert "The copy's TlsAuthorities=2 is kept" in output
+    assert "overrides these" not in output
+
+
+@pytest.mark.parametrize("arguments", ["--config-env default", "Tls=off"])
+def test_stack_without_tls_does_not_get_the_authority_of_a_copy(
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch, arguments: str
+) -> None:
+    add_copy(account, monkeypatch, Tls="on", ClientCidr="172.31.0.0/16")
+    write_file(format_environment(Tls="off"))
+
+    output = run(account, f"restore s3://copies {arguments}")
+
+    assert get_sent_parameters(account)["Tls"] == "off"
+    assert "ExistingTlsBucketKey" not in get_sent_parameters(account)
+    assert "every host of the VPC can read and change all data" in output
+
+
+def test_environment_of_another_region_does_not_override_a_copy(
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add_copy(account, monkeypatch, VolumeSize="40")
+    write_file(format_environment("prod", PROOF.replace(REGION, "ap-south-1"), VolumeSize="77"))
+
+    run(account, f"restore s3://copies --config-env prod --region {REGION}")
+
+    assert get_sent_parameters(account)["VolumeSize"] == "40"
