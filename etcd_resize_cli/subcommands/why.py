@@ -80,15 +80,21 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
     print_text(report, *format_reading_hints(report), sep="\n")
     if failures and (boundary_notice := failure_report.describe_missing_boundary(stack)):
         print_text(boundary_notice)
-    if not stack.was_created and (
-        bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
-    ):
-        print_text(bucket_notice)
+    if stack.status.is_creation_rolled_back:
+        _print_retained_data(account, stack)
 
     known_stack = stack if _can_be_diagnosed(stack) else None
     if advice := fetch_advice(account, name, options.format_target(), printed=report, stack=known_stack):
         print_text(f"\n{advice}")
     return 0
+
+
+def _print_retained_data(account: Account, stack: Stack) -> None:
+    """Print what the rollback of a creation has left, which is an empty bucket or a last snapshot."""
+    if bucket_notice := failure_report.describe_leftover_bucket(account, stack.id):
+        print_text(bucket_notice)
+    if snapshot_notice := failure_report.describe_last_snapshot(account, stack.id):
+        print_text(snapshot_notice)
 
 
 def _can_be_diagnosed(stack: Stack) -> bool:

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from itertools import takewhile
+from operator import itemgetter
 
-from etcd_resize.aws import paginate
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import get_error_code, paginate
 from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.aws.stack_status import StackStatus, WayOut
 from etcd_resize.model.plan import DIAGNOSIS_LOG_PREFIX
+from etcd_resize.model.recovery import snapshot_names
+from etcd_resize.model.recovery.snapshots import SNAPSHOTS_PREFIX
 from etcd_resize_cli.cloud.cloudformation.events import is_operation_start
 from etcd_resize_cli.cloud.cloudformation.stack_failures import (
     UPDATE_CANCELLED_MESSAGE,
@@ -16,7 +21,8 @@ from etcd_resize_cli.cloud.cloudformation.stack_failures import (
     iter_operation_start_times_and_failures,
 )
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
-from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.cloudformation.stack_outputs import DerivedOutputs
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack, describe_stack
 from etcd_resize_cli.cloud.functions.function_logs import fetch_log_events
 from etcd_resize_cli.cloud.iam.roles import BOUNDARY_PARAMETER, parse_role_prefix
 from etcd_resize_cli.cloud.session import denials
@@ -34,7 +40,12 @@ def explain_last_failure(
     explanation = (
         explain_failures(account, failures, status, kind=kind) or f"nothing has failed in the stack {stack}"
     )
-    return "\n".join(filter(None, (explanation, suggest_deleting_leftover_bucket(account, stack))))
+
+    paragraphs = [explanation, describe_leftover_bucket(account, stack)]
+    if StackStatus(status).is_creation_rolled_back:
+        paragraphs.append(describe_last_snapshot(account, stack))
+
+    return "\n".join(filter(None, paragraphs))
 
 
 def explain_cancelled_update(account: Account, stack: Stack, failures: list[StackFailure]) -> str:
@@ -78,11 +89,51 @@ def describe_missing_boundary(stack: Stack) -> str:
     )
 
 
-def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
-    """Return advice on deleting an S3 bucket that the stack's last operation left behind.
+def describe_last_snapshot(account: Account, stack_id: str) -> str:
+    """Return a text that names the last snapshot of a creation that was rolled back, or else an empty string.
+
+    The cluster may have served clients before the rollback, and only this snapshot has their writes.
+    """
+    with denials.skip_on_error("name the last snapshot"):
+        stack = describe_stack(account, stack_id)
+        uris = _list_snapshots_of_failed_creation(account, stack) if stack else []
+        if uris:
+            return (
+                "The cluster had started before the rollback, so clients may have written to it. A new stack gets"
+                " these writes only if you restore the last snapshot that this one has stored:\n"
+                f"  {snapshot_names.choose_newest(uris)}"
+            )
+    return ""
+
+
+def _list_snapshots_of_failed_creation(account: Account, stack: Stack) -> list[str]:
+    """Return the URIs of the cluster's snapshots, oldest first. Such a stack has no output that names its bucket."""
+    bucket = DerivedOutputs(account, stack.id, stack.parameters).get("SnapshotsBucket")
+    if not bucket:
+        return []
+
+    prefix = f"{stack.cluster_name}/{SNAPSHOTS_PREFIX}"
+    try:
+        objects = list(
+            paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
+        )
+    except ClientError as error:
+        if get_error_code(error) == "NoSuchBucket":
+            return []
+        raise
+
+    objects.sort(key=itemgetter("LastModified", "Key"))
+    uris = (f"s3://{bucket}/{entry['Key']}" for entry in objects)
+    return [uri for uri in uris if not snapshot_names.is_split_snapshot(uri)]
+
+
+def describe_leftover_bucket(account: Account, stack: str) -> str:
+    """Return a text that names an S3 bucket which the stack's last operation has left behind.
 
     Return an empty string if there is no such bucket, or if the bucket contains snapshots. A rollback retains the
     bucket, because the provider function has already written to it, and deleting it would fail.
+
+    The text must not advise a purge, which would also destroy the snapshot that a failed restore still needs.
     """
     with denials.skip_on_error("check for a leftover bucket"):
         events = takewhile(
@@ -98,10 +149,7 @@ def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
             if is_kept and (bucket := event["PhysicalResourceId"]):  # it has no ID if its creation has failed
                 versions = paginate(account.client("s3"), "list_object_versions", "Versions", Bucket=bucket)
                 if not any("/snapshots/" in entry["Key"] for entry in versions):
-                    return (
-                        f"The bucket {bucket} is left. It has no snapshot, and the next deploy creates another one."
-                        " Once this stack is deleted, etcd-resize purge lists the bucket, and can remove it."
-                    )
+                    return f"The bucket {bucket} is left. It has no snapshot, and the next deploy creates another one."
     return ""
 
 

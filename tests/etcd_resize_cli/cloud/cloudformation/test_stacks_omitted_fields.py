@@ -11,7 +11,7 @@ from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.session.account import Account
-from etcd_resize_cli.deployment.messages.failure_report import suggest_deleting_leftover_bucket
+from etcd_resize_cli.deployment.messages.failure_report import describe_leftover_bucket
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.state import state_repair
@@ -56,7 +56,7 @@ def test_a_failure_is_found_among_events_without_a_resource() -> None:
 
 def test_a_bucket_that_was_never_created_is_not_reported_as_left() -> None:
     skipped = {**EVENT, "ResourceType": "AWS::S3::Bucket", "ResourceStatus": "DELETE_SKIPPED"}
-    assert not suggest_deleting_leftover_bucket(
+    assert not describe_leftover_bucket(
         build_account(describe_stack_events={"StackEvents": [skipped]}), STACK.id
     )
 
