@@ -27,6 +27,7 @@ from playground.server.iam.call_log import FUNCTION_ACCESS_KEY_PATTERN, SIGV4_CR
 from playground.server.internals import Record
 
 ROLE_ARN_KEY = "RoleARN"
+PARENT_KEYS = ("ParentId", "RootId")
 CLOUDFORMATION_PRINCIPAL = "cloudformation.amazonaws.com"
 EXPIRING_TOKEN_PATTERN = re.compile(r"until-(\d+)")
 EXPIRED_TOKEN_MESSAGE = "The security token included in the request is expired"  # noqa: S105 - not a token
@@ -67,7 +68,8 @@ def install_service_roles() -> None:
     for name in ("CreateStack", "UpdateStack", "CreateChangeSet"):
         actions[name] = _wrap_to_validate_and_store_role(actions[name])
     actions["ExecuteChangeSet"] = _wrap_to_copy_change_set_role_to_stack(actions["ExecuteChangeSet"])
-    actions["DescribeStacks"] = _wrap_to_report_role_and_parents(actions["DescribeStacks"])
+    actions["DescribeStacks"] = _wrap_to_report_fields(actions["DescribeStacks"], ROLE_ARN_KEY, *PARENT_KEYS)
+    actions["ListStacks"] = _wrap_to_report_fields(actions["ListStacks"], *PARENT_KEYS)
 
 
 def authorize_request_and_record_session_expiry(
@@ -349,8 +351,8 @@ def _wrap_to_copy_change_set_role_to_stack(action: Callable[[Record], Any]) -> C
     return wrapper
 
 
-def _wrap_to_report_role_and_parents(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
-    """Wrap DescribeStacks, so that its response includes each stack's RoleARN, ParentId and RootId."""
+def _wrap_to_report_fields(action: Callable[[Record], Any], *keys: str) -> Callable[[Record], Any]:
+    """Wrap an action that returns stacks, so that its response includes these fields of each stack's record."""
 
     def wrapper(parameters: Record) -> Any:
         status, headers, body = action(parameters)
@@ -359,11 +361,7 @@ def _wrap_to_report_role_and_parents(action: Callable[[Record], Any]) -> Callabl
             stack_id_element = f"<StackId>{stack['StackId']}</StackId>"
             if stack_id_element.encode() not in described:
                 continue
-            arns = "".join(
-                f"<{key}>{stack[key]}</{key}>"
-                for key in (ROLE_ARN_KEY, "ParentId", "RootId")
-                if stack.get(key)
-            )
+            arns = "".join(f"<{key}>{stack[key]}</{key}>" for key in keys if stack.get(key))
             body = body.replace(stack_id_element.encode(), (stack_id_element + arns).encode())
         return status, headers, body
 

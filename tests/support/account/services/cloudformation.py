@@ -58,11 +58,12 @@ class CloudFormationService:
         return {"Stacks": [stack.describe() for stack in stacks]}
 
     def list_stacks(self, request: Document) -> Document:
-        fields = ("StackId", "StackName", "StackStatus", "CreationTime")
+        fields = ("StackId", "StackName", "StackStatus", "CreationTime", "ParentId", "RootId")
         stacks = [
             stack.describe() for stack in self.stacks.values() if stack.status in request["StackStatusFilter"]
         ]
-        return {"StackSummaries": [{name: stack[name] for name in fields} for stack in stacks]}
+        summaries = [{name: stack[name] for name in fields if name in stack} for stack in stacks]
+        return {"StackSummaries": summaries}
 
     def describe_stack_events(self, request: Document) -> Document:
         events = self._get_stack(request).events
