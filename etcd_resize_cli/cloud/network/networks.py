@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from etcd_resize.aws.queries import list_private_zones
 from etcd_resize.planning.network.vpc import (
     ROUTE_TABLES_TAG,
     Ec2Description,
@@ -18,6 +19,7 @@ from etcd_resize_cli.cloud.network import client_access
 from etcd_resize_cli.cloud.network.endpoints import CHANGING_ADDRESSES_WARNING
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.stack_parameters import StackParameters
 
 MIN_FREE_ADDRESSES = 8
 """The free addresses that a subnet needs for three members, three replacements, and the proxy function."""
@@ -32,6 +34,7 @@ VPC_SPECIFIC_PARAMETERS = (
     *("PrometheusSecurityGroupId", "ExistingSecurityGroupId"),
 )
 """The parameters whose values are invalid in another VPC."""
+SECURITY_GROUP_PARAMETERS = ("ClientSecurityGroupId", "PrometheusSecurityGroupId", "ExistingSecurityGroupId")
 
 
 def choose_network_parameters(
@@ -127,6 +130,38 @@ def list_zones_of_subnets(account: Account, subnets: Sequence[str]) -> list[str]
     """Return the sorted names of the availability zones in which these subnets are."""
     described = account.client("ec2").describe_subnets(SubnetIds=list(subnets))["Subnets"]
     return sorted({subnet["AvailabilityZone"] for subnet in described})
+
+
+def list_obsolete_network_parameters(account: Account, parameters: StackParameters) -> list[str]:
+    """Return the names of the network parameters that refer to a deleted resource.
+
+    If a subnet is deleted, the cluster needs another network, so the result has all network parameters that are set.
+    """
+    if not (parameters.has_vpc and parameters.get("SubnetIds")):
+        return []
+
+    ec2 = account.client("ec2")
+    vpc_filter = [{"Name": "vpc-id", "Values": [parameters.vpc_id]}]
+    subnets = {subnet["SubnetId"] for subnet in ec2.describe_subnets(Filters=vpc_filter)["Subnets"]}
+    if not subnets.issuperset(parameters.subnets):
+        return [name for name in VPC_SPECIFIC_PARAMETERS if parameters.get(name)]
+
+    obsolete: list[str] = []
+    tables = {table["RouteTableId"] for table in ec2.describe_route_tables(Filters=vpc_filter)["RouteTables"]}
+    if not tables.issuperset(parameters.route_tables):
+        obsolete.append("RouteTableIds")
+
+    for name in filter(parameters.get, SECURITY_GROUP_PARAMETERS):
+        group_filter = [{"Name": "group-id", "Values": [parameters[name]]}]
+        if not ec2.describe_security_groups(Filters=group_filter)["SecurityGroups"]:
+            obsolete.append(name)
+
+    if zone_id := parameters.get("HostedZoneId"):
+        zones = list_private_zones(account.client("route53"), parameters.vpc_id, account.region)
+        if zone_id not in {zone.id for zone in zones}:
+            obsolete.append("HostedZoneId")
+
+    return obsolete
 
 
 def refuse_vpc_change(current: Mapping[str, str], requested: Mapping[str, str]) -> None:

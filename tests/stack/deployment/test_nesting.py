@@ -123,7 +123,9 @@ def import_endpoint(playground: Playground) -> Iterator[None]:
         World(playground, "importer").delete()
 
 
-def test_template_for_cloudformation_is_resized_while_its_endpoint_is_imported(user: NestingUser) -> None:
+def test_template_for_cloudformation_is_resized_while_imported_and_restored_after_its_deletion(
+    user: NestingUser,
+) -> None:
     template, _ = read_code_samples("docs/guides/nesting.md", "yaml")
     deploy, delete = read_command_blocks("docs/guides/nesting.md")["CloudFormation"]
     user.save("platform.yaml", template)
@@ -133,6 +135,20 @@ def test_template_for_cloudformation_is_resized_while_its_endpoint_is_imported(u
     with import_endpoint(user.playground):
         user.run(deploy)
     user.assert_cluster_has_its_key(3)
+
+    with user.expect_deletion():
+        user.run(delete)
+
+    (list_snapshots,) = read_command_blocks("docs/guides/nesting.md")["Restore a deleted cluster"]
+    printed = user.run(["exec 2>&1", *list_snapshots])
+    assert "VpcId=" not in printed
+    (snapshot,) = re.findall(r"RestoreFrom=(\S+)", printed)
+
+    user.edit("platform.yaml", "        Domain:", f"        RestoreFrom: {snapshot}\n        Domain:")
+    user.run(deploy, size=1)
+    user.save("platform.yaml", template)
+    user.run(deploy, size=1)
+    user.assert_cluster_has_its_key(1)
 
     with user.expect_deletion():
         user.run(delete)
