@@ -63,7 +63,7 @@ class DeletionReport:
         """Return what the command says in place of the report if it is interrupted earlier."""
         stack = self._stack
         return [
-            retained_keys.describe_current_resources(stack, self._options),
+            retained_keys.describe_current_resources(stack),
             saved_parameters.describe_unsaved_parameters(stack, self._global_options, self._account.region),
             saved_data.describe_how_to_restore_later(
                 stack, self._restore_options, has_survivors=self._has_survivors

@@ -38,12 +38,22 @@ def describe_retained_resources(account: Account, stack: Stack, options: str) ->
                 bucket = bucket or physical_id
 
     remaining = [key for key in dict.fromkeys(keys) if not _is_key_removed(account, key)]
-    return _describe_resources(remaining, bucket, options)
+    lines = _describe_resources(remaining, bucket)
+
+    # After a failed creation, the user may still need an earlier stack's snapshot, so no purge is advised.
+    if bucket and stack.has_cluster and stack.kind != StackKind.OWN_TEMPLATE:
+        command = format_actions([Subcommand(("purge", bucket))], options)
+        lines.append(
+            "To destroy this stack's data for good, with its bucket and its keys, an administrator can later run"
+            f" {command}"
+        )
+
+    return "\n".join(lines)
 
 
-def describe_current_resources(stack: Stack, options: str) -> str:
-    """Return the advice for the stack's bucket and its current key alone, which an interrupted deletion prints."""
-    return _describe_resources(_list_current_key(stack), _get_own_bucket(stack), options)
+def describe_current_resources(stack: Stack) -> str:
+    """Name the stack's bucket and its current key alone, which an interrupted deletion prints."""
+    return "\n".join(_describe_resources(_list_current_key(stack), _get_own_bucket(stack)))
 
 
 def _get_own_bucket(stack: Stack) -> str:
@@ -66,19 +76,11 @@ def _is_key_removed(account: Account, key: str) -> bool:
     return bool(state == "PendingDeletion")
 
 
-def _describe_resources(keys: Sequence[str], bucket: str, options: str) -> str:
+def _describe_resources(keys: Sequence[str], bucket: str) -> list[str]:
     lines = [f"The deletion keeps the bucket {bucket}."] if bucket else []
 
     price = f"costs ${KMS_KEY_PRICE:.0f} a month, or up to ${MAX_KEY_PRICE:.0f} after its yearly rotations"
     lines += [
         f"The KMS key {key} remains, and {price}. Its snapshots are unreadable without it." for key in keys
     ]
-
-    if lines:
-        command = format_actions([Subcommand(("purge",))], options)
-        lines.append(
-            "To destroy the data of all deleted stacks of this name for good, with their buckets and keys, an"
-            f" administrator can later run {command}"
-        )
-
-    return "\n".join(lines)
+    return lines

@@ -29,7 +29,10 @@ EXAMPLES = {
         "": "etcd-resize adopt --dry-run",
     },
     "delete": {"": "etcd-resize delete --stack etcd-test"},
-    "purge": {"": "etcd-resize purge --stack etcd-test --dry-run"},
+    "purge": {
+        "": "etcd-resize purge --stack etcd-test --dry-run",
+        "Remove one bucket from that list": "etcd-resize purge --stack etcd-test etcd-test-snapshots-1a2b3c4d5e6f",
+    },
     "connect": {"": 'eval "$(etcd-resize connect)"'},
     "etcdctl": {
         "": "etcd-resize etcdctl get hello",

@@ -6,10 +6,36 @@ A purge destroys the last copy of the data, so whatever is unknown is a reason t
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.text import format_name
+from etcd_resize.planning.recovery.recreation import DELETED_STACK_PAGE
 from etcd_resize_cli.confirmation.terms import Consequence, Terms
-from etcd_resize_cli.deletion.purge.facts import Key, LeftoverBucket, PurgedStack, PurgeObservation
+from etcd_resize_cli.deletion.purge.facts import (
+    RESTORE_PARAMETER,
+    ExistingStack,
+    Key,
+    LeftoverBucket,
+    PurgedStack,
+    PurgeObservation,
+)
+from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
+
+_UNREADABLE_BUCKET_REMEDY = (
+    "To release the key, run this command again with s3:GetEncryptionConfiguration, s3:ListBucketVersions and"
+    " s3:GetObjectVersion on that bucket. If you know that the bucket does not need the key, remove the key by hand:"
+    f" see etcd-resize help {DELETED_STACK_PAGE}#purge"
+)
+
+
+@dataclass(frozen=True)
+class Reason:
+    """Why a resource stays."""
+
+    clause: str
+    remedy: str = ""
+    """The sentences that say how to release the resource, if the user can."""
 
 
 @dataclass(frozen=True)
@@ -17,8 +43,7 @@ class KeptResource:
     """A bucket or a key that stays."""
 
     label: str
-    reasons: tuple[str, ...]
-    """The clauses that say why it stays."""
+    reasons: tuple[Reason, ...]
 
 
 @dataclass(frozen=True)
@@ -33,23 +58,49 @@ class PurgePlan:
 
 def plan_purge(observation: PurgeObservation) -> PurgePlan:
     """Return the plan that removes each bucket and each key for which there is no reason to stay."""
+    chosen = observation.request.buckets
     buckets, keys, kept = [], [], []
 
     remaining_buckets = set()
     for bucket in observation.buckets:
-        if reasons := tuple(_list_reasons_to_keep_bucket(bucket, observation)):
+        reasons = tuple(_list_reasons_to_keep_bucket(bucket, observation))
+        if chosen and bucket.name not in chosen:
+            reasons = (Reason("it is not on the command line"),)
+
+        if reasons:
             kept.append(KeptResource(f"the bucket {bucket.name}", reasons))
             remaining_buckets.add(bucket.name)
         else:
             buckets.append(bucket)
 
     for key in observation.keys:
-        if reasons := tuple(_list_reasons_to_keep_key(key, observation, remaining_buckets)):
+        reasons = tuple(_list_reasons_to_keep_key(key, observation, remaining_buckets))
+        if chosen and not _is_key_of_chosen_bucket(key, observation):
+            reasons = (Reason("it belongs to no bucket on the command line"),)
+
+        if reasons:
             kept.append(KeptResource(f"the KMS key {key.id}", reasons))
         else:
             keys.append(key.id)
 
     return PurgePlan(tuple(buckets), tuple(keys), tuple(kept))
+
+
+def list_refused_buckets(observation: PurgeObservation) -> Iterator[KeptResource]:
+    """Yield the buckets on the command line that a purge of the whole name would not remove.
+
+    A bucket that is already gone is accepted, so that a repeated command removes its keys.
+    """
+    buckets = {bucket.name: bucket for bucket in observation.buckets}
+
+    for name in sorted(observation.request.buckets):
+        label = f"the bucket {name}"
+        if name in buckets:
+            if reasons := tuple(_list_reasons_to_keep_bucket(buckets[name], observation)):
+                yield KeptResource(label, reasons)
+        elif observation.find_creator(name) is None:
+            clause = f"no deleted stack with the name {observation.name} is known to have created it"
+            yield KeptResource(label, (Reason(clause),))
 
 
 def get_terms(observation: PurgeObservation) -> Terms:
@@ -64,85 +115,162 @@ def get_terms(observation: PurgeObservation) -> Terms:
     return Terms(consequences)
 
 
-def list_references(name: str, observation: PurgeObservation) -> Iterator[str]:
-    """Yield a clause for each place in which an existing stack names a resource, even within a longer text."""
+def list_references(name: str, observation: PurgeObservation) -> Iterator[Reason]:
+    """Yield a reason for each place in which an existing stack names a resource, even within a longer text."""
     for stack in observation.existing_stacks:
         for label, text in stack.texts.items():
             if name.lower() in text.lower():
-                yield f"the stack {stack.name} names it in its {label}"
+                remedy = _describe_release(stack, label, observation)
+                yield Reason(f"the stack {stack.name} names it in its {label}", remedy)
 
 
-def _list_reasons_to_keep_bucket(bucket: LeftoverBucket, observation: PurgeObservation) -> Iterator[str]:
+def _describe_release(stack: ExistingStack, label: str, observation: PurgeObservation) -> str:
+    """Return how an existing stack releases a resource that it names in the place ``label``."""
+    if not (stack.is_cluster and label == f"parameter {RESTORE_PARAMETER}"):
+        return f"If the stack {stack.name} no longer needs it, update that stack so that its {label} does not name it."
+
+    if not StackStatus(stack.status).has_cluster:
+        return (
+            f"The stack {stack.name} is in {stack.status}, so this bucket may have the only copy of the data. It is"
+            f" released when that stack is gone, or runs with an empty {RESTORE_PARAMETER}."
+        )
+
+    explanation = (
+        f"The stack {stack.name} has needed the snapshot only for its creation. To release the bucket,"
+    )
+    if stack.is_nested:
+        return (
+            f"{explanation} set {RESTORE_PARAMETER} to an empty string in its parent, and deploy the parent."
+        )
+
+    options = replace(observation.request.options, stack=stack.name).format_target()
+    command = format_actions([Subcommand(("deploy", f"{RESTORE_PARAMETER}="))], options)
+    return f"{explanation} run {command}"
+
+
+def _list_reasons_to_keep_bucket(bucket: LeftoverBucket, observation: PurgeObservation) -> Iterator[Reason]:
     if bucket.error:
-        yield bucket.error
+        yield Reason(bucket.error)
         return
 
-    creator = next((stack for stack in observation.deleted_stacks if bucket.name in stack.buckets), None)
+    creator = observation.find_creator(bucket.name)
     if creator is None:
-        yield "CloudFormation has no record that a deleted cluster has created it, and forgets a stack after 90 days"
+        yield Reason(
+            "CloudFormation has no record that a deleted cluster has created it, and forgets a stack after 90 days"
+        )
         return
-    if bucket.creator_id != creator.id:
-        yield "it lacks CloudFormation's tag of the deleted stack, so it may be another bucket with the same name"
+    if doubt := _find_doubt_about_origin(bucket, creator):
+        yield doubt
         return
 
     yield from _list_reasons_to_keep_resource(bucket.name, creator, observation)
+    yield from _list_samconfig_references(bucket.name, observation)
 
-    other_stacks = {prefix.rpartition("/")[2] for prefix in bucket.contents.state_prefixes} - {
-        observation.name
-    }
-    for name in sorted(other_stacks):
-        yield f"it has the state of the stack {name}"
+    stack_names = {prefix.rpartition("/")[2] for prefix in bucket.contents.state_prefixes}
+    for name in sorted(stack_names - {observation.name}):
+        yield Reason(f"it has the state of the stack {format_name(name)}")
     if bucket.contents.has_copies:
-        yield "it has been used as a bucket for copies"
+        yield Reason("it has been used as a bucket for copies")
     if bucket.has_object_lock:
-        yield "it has Object Lock"
+        yield Reason("it has Object Lock")
+
+
+def _find_doubt_about_origin(bucket: LeftoverBucket, creator: PurgedStack) -> Reason | None:
+    """Return why a bucket may have taken the name of the stack's bucket, or None if it is that bucket.
+
+    AWS does not promise that a retained bucket keeps CloudFormation's tag. Without the tag, the contents decide.
+    """
+    if bucket.creator_id == creator.id:
+        return None
+    if bucket.creator_id:
+        return Reason("it has the tag of another stack, so it may be another bucket with the same name")
+
+    contents = bucket.contents
+    if contents.foreign_objects:
+        finding = (
+            f"objects that the stack has not written, such as {format_name(contents.foreign_objects[0])}"
+        )
+    elif contents.last_write and creator.lifetime and contents.last_write > creator.lifetime.last_event_at:
+        finding = "objects that were written after the stack's deletion"
+    else:
+        return None
+
+    return Reason(
+        f"it lacks CloudFormation's tag and has {finding}, so it may be another bucket with the same name",
+        "To release it, delete all versions of those objects in the S3 console.",
+    )
+
+
+def _list_samconfig_references(bucket: str, observation: PurgeObservation) -> Iterator[Reason]:
+    """Yield a reason for each environment of the samconfig file that may restore a snapshot from a bucket."""
+    for snapshot in observation.configured_snapshots:
+        if snapshot.error:
+            yield Reason(
+                f"the samconfig file may name it in {RESTORE_PARAMETER}, and {snapshot.error}",
+                "To find out, correct that file, and run this command again.",
+            )
+        elif snapshot.bucket == bucket:
+            yield Reason(
+                "sam deploy would restore a snapshot from it",
+                f"If you no longer want that data, remove {snapshot.line} from {snapshot.location}.",
+            )
+
+
+def _is_key_of_chosen_bucket(key: Key, observation: PurgeObservation) -> bool:
+    """Return whether the stack of a bucket on the command line has created a key, or has named it in a parameter."""
+    creators = filter(None, map(observation.find_creator, observation.request.buckets))
+    return any(
+        key.id in stack.keys or any(key.id in value for value in stack.parameters.values())
+        for stack in creators
+    )
 
 
 def _list_reasons_to_keep_key(
     key: Key, observation: PurgeObservation, remaining_buckets: set[str]
-) -> Iterator[str]:
+) -> Iterator[Reason]:
     if key.error:
-        yield key.error
+        yield Reason(key.error)
         return
 
     creator = next((stack for stack in observation.deleted_stacks if key.id in stack.keys), None)
     if creator is None:
-        yield "CloudFormation has no record that a deleted cluster has created it"
+        yield Reason("CloudFormation has no record that a deleted cluster has created it")
         return
 
     yield from _list_reasons_to_keep_resource(key.id, creator, observation)
 
     # No stack of ours creates an alias. Anything could name the key by it.
     for alias in key.aliases:
-        yield f"it has been given the alias {alias}, under which it may be in use"
+        yield Reason(f"it has been given the alias {alias}, under which it may be in use")
 
     own_buckets = remaining_buckets.intersection(creator.buckets)
     for name in sorted(own_buckets):
-        yield f"the bucket {name} remains, and may need it"
+        yield Reason(f"the bucket {name} remains, and may need it")
+
     for usage in observation.key_usages:
-        if usage.error:
-            yield f"the bucket {usage.bucket} may need it: {usage.error}"
-        elif usage.bucket not in own_buckets and any(key.id in used for used in usage.keys):
-            yield f"the bucket {usage.bucket} is encrypted with it"
+        if usage.bucket not in own_buckets and any(key.id in used for used in usage.keys):
+            yield Reason(f"the bucket {usage.bucket} is encrypted with it")
+        elif usage.error and usage.is_ours:
+            yield Reason(f"the bucket {usage.bucket} may need it: {usage.error}", _UNREADABLE_BUCKET_REMEDY)
 
 
 def _list_reasons_to_keep_resource(
     name: str, creator: PurgedStack, observation: PurgeObservation
-) -> Iterator[str]:
+) -> Iterator[Reason]:
     """Yield the reasons that apply to buckets and keys alike."""
     if not creator.is_ours:
-        yield "its stack did not have this project's template"
+        yield Reason("its stack did not have this project's template")
 
     yield from list_references(name, observation)
 
     for stack in observation.existing_stacks:
         if stack.id == creator.id:  # CloudFormation's answers are eventually consistent.
-            yield f"CloudFormation still shows its stack in {stack.status}"
+            yield Reason(f"CloudFormation still shows its stack in {stack.status}")
         if stack.error:
-            yield f"the stack {stack.name} may have it: {stack.error}"
+            yield Reason(f"the stack {stack.name} may have it: {stack.error}")
 
     for instance in _list_remaining_instances(creator, observation):
-        yield f"its stack may have left the instance {instance}"
+        yield Reason(f"its stack may have left the instance {instance}")
 
 
 def _list_remaining_instances(stack: PurgedStack, observation: PurgeObservation) -> list[str]:

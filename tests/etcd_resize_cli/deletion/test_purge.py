@@ -7,6 +7,7 @@ import copy
 import gc
 import gzip
 import json
+import re
 import tracemalloc
 from collections.abc import Callable
 from datetime import timedelta
@@ -14,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli.deletion.purge.facts import Key, PurgeObservation
+from etcd_resize_cli.deletion.purge.facts import Key, PurgeObservation, PurgeRequest
 from etcd_resize_cli.deletion.purge.plan import plan_purge
 from tests.support.account.deleted_stacks import (
     LAST_SNAPSHOT,
@@ -26,7 +27,7 @@ from tests.support.account.deleted_stacks import (
     VersionRecord,
 )
 from tests.support.account.late_answers import confirm_late, read_late_refusal
-from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, Document, build_error
+from tests.support.account.services import ACCESS_DENIED, ACCOUNT_ID, REGION, Document, build_error
 from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.services.stacks import ResourceRecord
 from tests.support.account.stack_kinds import build_template_of_release
@@ -301,12 +302,62 @@ def test_bucket_with_object_lock_stays(account: PurgeableAccount, old: Leftovers
     assert "Object Lock" in run_without_change(account).stdout
 
 
-@pytest.mark.parametrize("tags", [{}, {"aws:cloudformation:stack-id": "another"}])
-def test_bucket_whose_name_was_taken_again_stays(
-    account: PurgeableAccount, old: Leftovers, tags: dict[str, str]
-) -> None:
-    account.buckets[old.bucket].tags = tags
+def test_bucket_with_the_tag_of_another_stack_stays(account: PurgeableAccount, old: Leftovers) -> None:
+    account.buckets[old.bucket].tags = {"aws:cloudformation:stack-id": "another"}
     assert "another bucket with the same name" in run_without_change(account).stdout
+
+
+@pytest.mark.parametrize(
+    ("key", "days_later"),
+    [
+        ("etcd/snapshots/before-upgrade.db", 0),
+        ("orders/pki/authority", 0),
+        ("etcd/snapshots/20270301T130000Z-r8-etcd-1.db", 100),
+    ],
+)
+def test_bucket_without_the_tag_goes_only_with_nothing_but_the_objects_of_its_stack(
+    account: PurgeableAccount, old: Leftovers, key: str, days_later: int
+) -> None:
+    bucket = account.buckets[old.bucket]
+    bucket.tags = {}
+    bucket.versions[key, "1"] = VersionRecord(written_at=WRITTEN_AT + timedelta(days=days_later))
+
+    assert "delete all versions of those objects" in run_without_change(account).stdout
+
+    del bucket.versions[key, "1"]
+    account.run(PURGE).check_exit_status()
+    assert (account.buckets, account.list_usable_keys()) == ({}, [])
+
+
+def test_warning_of_a_new_stack_holds_no_bucket_back(account: PurgeableAccount, old: Leftovers) -> None:
+    new = account.add_cluster(status="CREATE_COMPLETE")
+    new.stack.outputs["Warnings"] = f"the deleted stack etcd may have left data in the bucket {old.bucket}"
+
+    account.run(PURGE).check_exit_status()
+
+    assert [*account.buckets] == [new.bucket]
+
+
+def test_advice_to_release_a_bucket_names_the_stack_that_holds_it(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    account.add_cluster("new", "CREATE_COMPLETE", RestoreFrom=f"s3://{old.bucket}/{LAST_SNAPSHOT}")
+
+    output = run_without_change(account, f"{PURGE} --region {REGION}").stdout
+
+    assert f"run etcd-resize --stack new --region {REGION} deploy RestoreFrom=\n" in output
+
+
+@pytest.mark.parametrize("status", ["CREATE_IN_PROGRESS", "ROLLBACK_COMPLETE"])
+def test_unfinished_restore_is_not_told_to_give_up_its_snapshot(
+    account: PurgeableAccount, old: Leftovers, status: str
+) -> None:
+    account.add_cluster("new", status, RestoreFrom=f"s3://{old.bucket}/{LAST_SNAPSHOT}")
+
+    output = run_without_change(account).stdout
+
+    assert "may have the only copy" in output
+    assert "deploy RestoreFrom=" not in output
 
 
 def test_bucket_of_a_forgotten_stack_is_named_and_stays(account: PurgeableAccount, old: Leftovers) -> None:
@@ -317,7 +368,7 @@ def test_bucket_of_a_forgotten_stack_is_named_and_stays(account: PurgeableAccoun
 
 
 def test_key_without_a_record_stays() -> None:
-    plan = plan_purge(PurgeObservation("etcd", keys=(Key("unknown"),)))
+    plan = plan_purge(PurgeObservation(PurgeRequest("etcd"), keys=(Key("unknown"),)))
     assert (plan.keys, len(plan.kept)) == ((), 1)
 
 
@@ -384,7 +435,7 @@ def test_default_key_of_any_bucket_stays(account: PurgeableAccount, old: Leftove
     check_only_key_stays(account, old, "the bucket photos is encrypted with it")
 
 
-@pytest.mark.parametrize("name", ["other-snapshots-1", "shortened", "copies"])
+@pytest.mark.parametrize("name", ["other-snapshots-1a2b3c4d5e6f", "shortened", "copies"])
 def test_key_of_an_older_snapshot_in_a_remaining_bucket_stays(
     account: PurgeableAccount, old: Leftovers, name: str
 ) -> None:
@@ -438,7 +489,229 @@ def test_denied_lookup_leaves_the_key(account: PurgeableAccount, old: Leftovers,
     assert account.run(PURGE).exit_status == 1
 
 
+# --- Other buckets ---
+
+
+def deny_calls(account: PurgeableAccount, bucket: str, *operations: str) -> None:
+    """Deny these operations on a bucket, or all if none is named."""
+
+    def deny(operation: str, request: Document) -> None:
+        if request.get("Bucket") == bucket and (operation in operations or not operations):
+            raise ACCESS_DENIED
+
+    account.before_call = deny
+
+
+@pytest.mark.parametrize("name", ["cassandra-snapshots", "rds-snapshots-123456789012", "etcd-snapshots-old"])
+def test_objects_of_a_foreign_bucket_are_not_listed(
+    account: PurgeableAccount, old: Leftovers, name: str
+) -> None:
+    account.buckets[name] = BucketRecord(versions={("orders/Data.db", "1"): VersionRecord(b"x")})
+
+    account.run(PURGE).check_exit_status()
+
+    operations = {operation for operation, request in account.calls if request.get("Bucket") == name}
+    assert operations == {"get_bucket_tagging", "get_bucket_encryption"}
+
+
+@pytest.mark.parametrize("name", ["audit-logs", "etcd-snapshots-old"])
+def test_unreadable_foreign_bucket_is_named_and_blocks_nothing(
+    account: PurgeableAccount, old: Leftovers, name: str
+) -> None:
+    account.buckets[name] = BucketRecord()
+    deny_calls(account, name)
+
+    terminal = account.run(PURGE)
+
+    assert f"Note: the bucket {name}" in terminal.stdout
+    assert (terminal.exit_status, account.list_usable_keys()) == (0, [])
+
+
+def test_default_key_of_a_bucket_with_unreadable_tags_stays(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    account.buckets["photos"] = BucketRecord(default_key=old.key)
+    deny_calls(account, "photos", "get_bucket_tagging")
+
+    check_only_key_stays(account, old, "the bucket photos is encrypted with it")
+
+
+@pytest.mark.parametrize("operations", [(), ("head_object",)])
+def test_unreadable_bucket_of_a_cluster_keeps_the_key_until_it_can_be_read(
+    account: PurgeableAccount, old: Leftovers, operations: tuple[str, ...]
+) -> None:
+    other = account.add_cluster("other", "CREATE_COMPLETE")
+    deny_calls(account, other.bucket, *operations)
+
+    check_only_key_stays(account, old, "To release the key, run this command again with s3:")
+
+    account.before_call = lambda *_: None
+    account.run(PURGE).check_exit_status()
+    assert account.list_usable_keys() == [other.key]
+
+
+# --- The samconfig file ---
+
+
+@pytest.fixture
+def samconfig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.chdir(tmp_path)
+    return Path("samconfig.toml")
+
+
+def write_overrides(file: Path, item: str, environment: str = "default") -> None:
+    file.write_text(
+        f'version = 0.1\n[default.global.parameters]\nstack_name = "etcd"\n[{environment}.deploy.parameters]\n'
+        f'parameter_overrides = ["ClusterSize=1", "{item}"]\n'
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "environment", "suffix"),
+    [("samconfig.toml", "default", ""), ("other.toml", "drill", "@confirm-always")],
+)
+def test_bucket_in_any_environment_stays_until_its_line_is_removed(
+    account: PurgeableAccount, old: Leftovers, samconfig: Path, name: str, environment: str, suffix: str
+) -> None:
+    account.add_cluster()
+    file = samconfig.with_name(name)
+    write_overrides(file, f"RestoreFrom=s3://{old.bucket}/{LAST_SNAPSHOT}{suffix}", environment)
+    command = PURGE if file == samconfig else f"{PURGE} --config-file {file}"
+
+    output = account.run(command).stdout
+    assert ([*account.buckets], account.list_usable_keys()) == ([old.bucket], [old.key])
+
+    location = f"parameter_overrides in [{environment}.deploy.parameters] of {file}"
+    (line,) = re.findall(rf"remove (\S+) from {re.escape(location)}", output)
+    file.write_text(file.read_text().replace(f'"{line}"', ""))
+
+    account.run(command).check_exit_status()
+    assert not account.buckets
+
+
+def test_included_file_that_names_a_bucket_is_named(
+    account: PurgeableAccount, old: Leftovers, samconfig: Path
+) -> None:
+    Path("values.yaml").write_text(f"RestoreFrom: s3://{old.bucket}/{LAST_SNAPSHOT}\n")
+    write_overrides(samconfig, "file://values.yaml")
+
+    assert "remove RestoreFrom from the file values.yaml" in run_without_change(account).stdout
+
+
+@pytest.mark.parametrize("item", ['"', "file://missing.yaml"])
+def test_unreadable_samconfig_keeps_every_bucket(
+    account: PurgeableAccount, old: Leftovers, samconfig: Path, item: str
+) -> None:
+    write_overrides(samconfig, item)
+
+    terminal = run_without_change(account)
+
+    assert "correct that file" in terminal.stdout
+    assert terminal.exit_status == 1
+
+
+def test_snapshot_that_is_configured_during_the_question_stays(
+    account: PurgeableAccount, old: Leftovers, samconfig: Path
+) -> None:
+    def configure() -> None:
+        write_overrides(samconfig, f"RestoreFrom=s3://{old.bucket}/{LAST_SNAPSHOT}")
+
+    assert f"Left the bucket {old.bucket}" in confirm_late(account, "etcd-resize purge", configure)
+    assert old.bucket in account.buckets
+
+
+# --- Buckets on the command line ---
+
+
+def test_only_the_named_bucket_and_its_key_are_removed(account: PurgeableAccount, old: Leftovers) -> None:
+    empty = account.add_cluster()
+    without_bucket = account.add_cluster()
+    del account.buckets[without_bucket.bucket]
+
+    account.run(f"{PURGE} {empty.bucket}").check_exit_status()
+
+    assert [*account.buckets] == [old.bucket]
+    assert account.list_usable_keys() == [old.key, without_bucket.key]
+
+
+def test_shared_key_goes_with_the_last_bucket_that_needs_it(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    second = account.add_cluster(SnapshotKeyArn=old.key_arn)
+    account.buckets[second.bucket].versions[LAST_SNAPSHOT, "1"] = VersionRecord(b"x", old.key_arn)
+
+    account.run(f"{PURGE} {old.bucket}").check_exit_status()
+    assert ([*account.buckets], account.list_usable_keys()) == ([second.bucket], [old.key, second.key])
+
+    account.run(f"{PURGE} {second.bucket}").check_exit_status()
+    assert account.list_usable_keys() == []
+
+
+@pytest.mark.parametrize("kind", ["held", "living", "other name", "foreign", "missing", "empty"])
+def test_bucket_that_a_plain_purge_leaves_is_refused_before_any_removal(
+    account: PurgeableAccount, old: Leftovers, kind: str
+) -> None:
+    held = account.add_cluster()
+    living = account.add_cluster(status="CREATE_COMPLETE", RestoreFrom=f"s3://{held.bucket}/a.db")
+    account.buckets["foreign"] = BucketRecord()
+    names = {
+        "held": held.bucket,
+        "living": living.bucket,
+        "other name": account.add_cluster("other").bucket,
+        "empty": "''",
+    }
+
+    terminal = run_without_change(account, f"{PURGE} {old.bucket} {names.get(kind, kind)}")
+
+    assert terminal.exit_status == 1
+    assert "nothing was removed" in terminal.error
+
+
+def test_interrupted_purge_of_one_bucket_can_be_repeated(account: PurgeableAccount, old: Leftovers) -> None:
+    other = account.add_cluster()
+    account.fail_once("put_key_policy", KeyboardInterrupt())
+    assert "run this command again" in account.run(f"{PURGE} {old.bucket}").error
+
+    account.run(f"{PURGE} {old.bucket}").check_exit_status()
+
+    assert ([*account.buckets], account.list_usable_keys()) == ([other.bucket], [other.key])
+
+
 # --- The confirmation ---
+
+
+def test_list_and_question_say_where_and_from_when_the_data_is(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    old.stack.details |= {"CreationTime": WRITTEN_AT - timedelta(days=1), "DeletionTime": WRITTEN_AT}
+
+    shown, _, question = account.run("etcd-resize purge").output.partition("Type the name")
+
+    place = f"in the account {ACCOUNT_ID} in {REGION}:"
+    assert place in shown
+    assert place in question
+    assert "created at 2027-01-01 00:00:00 UTC, and deleted at 2027-01-02 00:00:00 UTC" in shown
+
+
+def test_list_names_the_objects_that_the_stack_has_not_written(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    own_keys = ["_logs/saved/etcd/etcd-1/a", "etcd/snapshots/last-partial-20270101T130000Z-r8-etcd-1.db"]
+    foreign_keys = [
+        *(f"backups/{number}" for number in range(300)),
+        "etcd/snapshots/before-upgrade.db",
+        "x\x1b[2J",
+    ]
+    for key in (*own_keys, *foreign_keys):
+        account.buckets[old.bucket].versions |= {(key, "2"): VersionRecord(), (key, "1"): VersionRecord()}
+
+    output = account.run(f"{PURGE} --dry-run").stdout
+
+    names = output.partition("302 objects that the stack has not written:\n")[2].partition("- the KMS key")[0]
+    assert "backups/0\n" in names
+    assert "etcd/snapshots/before-upgrade.db\n" in names
+    assert "and 280 more" in names
+    assert "\x1b" not in output
 
 
 def test_wrong_answer_removes_nothing(account: PurgeableAccount, old: Leftovers) -> None:

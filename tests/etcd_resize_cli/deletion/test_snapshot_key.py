@@ -94,7 +94,7 @@ def test_each_key_that_remains_is_named_and_purge_is_not_the_next_step() -> None
     output = cluster.terminal.stdout
     assert re.findall(r"key/(\w+) remains, and costs \$1", output) == ["second", "first"]
     assert "The deletion keeps the bucket bucket.\n" in output
-    assert output.count("an administrator can later run etcd-resize purge\n") == 1
+    assert output.count("an administrator can later run etcd-resize purge bucket\n") == 1
     assert "Next:" not in output
 
 

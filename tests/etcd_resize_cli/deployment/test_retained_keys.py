@@ -31,3 +31,25 @@ def test_bucket_of_a_users_template_counts_as_kept_only_if_its_deletion_was_skip
     advice = describe_retained_resources(account.connect(), stack, "")
 
     assert ("keeps the bucket data" in advice) == is_kept
+
+
+@pytest.mark.parametrize(
+    ("status", "is_advised"),
+    [
+        ("UPDATE_COMPLETE", True),
+        ("ROLLBACK_COMPLETE", False),
+        ("ROLLBACK_FAILED", False),
+        ("CREATE_FAILED", False),
+    ],
+)
+def test_purge_is_advised_only_for_the_bucket_of_a_cluster_that_has_run(
+    account: FakeAccount, status: str, *, is_advised: bool
+) -> None:
+    record = account.cloudformation.add_stack("etcd", "DELETE_COMPLETE")
+    stack = Stack("etcd", record.id, status, {}, {"SnapshotsBucket": "data"})
+
+    advice = describe_retained_resources(account.connect(), stack, "")
+
+    assert "keeps the bucket data" in advice
+    assert ("purge" in advice) == is_advised
+    assert advice.endswith("etcd-resize purge data") == is_advised

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -55,12 +56,19 @@ def test_only_the_buckets_and_keys_of_a_running_stack_remain(
     world.resize(1, RestoreFrom=f"s3://{first['SnapshotsBucket']}/{listing['Contents'][-1]['Key']}")
     second = playground.get_outputs(world.stack)
 
-    assert "its parameter RestoreFrom" in desk.run_commands([f"{purge} --yes"])
+    refusal = desk.run_commands([f"{purge} --yes"])
+    assert "its parameter RestoreFrom" in refusal
     assert len(world.list_buckets()) == 2
+
+    (release,) = re.findall(r"To release the bucket, run (.*)$", refusal, re.MULTILINE)
+    desk.run_verbatim([release])
+    assert f"- the bucket {first['SnapshotsBucket']}, with" in desk.run_commands([preview])
 
     world.delete()
     version_counts = [count_versions(playground, bucket) for bucket in world.list_buckets()]
-    assert "/snapshots/last-" in desk.run_commands([preview])
+    leftovers = desk.run_commands([preview])
+    assert "/snapshots/last-" in leftovers
+    assert "has not written" not in leftovers
 
     # Like the on-call policy, this role may delete versions, but no bucket.
     refused = desk.run_commands([sign_in(world, "operator", "s3:DeleteBucket"), f"! {purge} --yes 2>&1"])

@@ -42,7 +42,12 @@ def delete_key(world: World) -> str:
 
 def follow_purge_advice(desk: DocShell, world: World, output: str) -> list[str]:
     """Run the ``purge`` that the output names, and return the states of the keys that it names."""
-    (command,) = re.findall(r"can later run (etcd-resize .*purge)$", output, re.MULTILINE)
+    (command,) = re.findall(r"can later run (etcd-resize .*purge \S+)$", output, re.MULTILINE)
+    return purge_keys(desk, world, command, output)
+
+
+def purge_keys(desk: DocShell, world: World, command: str, output: str) -> list[str]:
+    """Run a ``purge``, and return the states of the keys that the output of a deletion names."""
     desk.run_verbatim([command], answers=f"{world.stack}\n")
 
     kms = world.playground.client("kms")
@@ -121,14 +126,17 @@ def test_key_of_each_failed_creation_is_named_and_can_be_removed(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     world = new_world(playground, "unborn")
+    purge = f"etcd-resize purge --stack {world.stack}"
     desk = DocShell(world, tmp_path)
     assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
     printed = desk.run_commands(["etcd-resize delete --yes"])
-    assert follow_purge_advice(desk, world, printed) == ["PendingDeletion"]
+    assert "purge" not in printed
+    assert purge_keys(desk, world, purge, printed) == ["PendingDeletion"]
 
     assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
     printed = desk.run_commands(["etcd-resize deploy --yes RestoreFrom=off"])
-    assert follow_purge_advice(desk, world, printed) == ["PendingDeletion"]
+    assert "purge" not in printed
+    assert purge_keys(desk, world, purge, printed) == ["PendingDeletion"]
 
     key = playground.get_outputs(world.stack)["SnapshotKey"]
     preview = " ".join(desk.run_commands(["etcd-resize deploy --dry-run SnapshotKeyArn=off"]).split())

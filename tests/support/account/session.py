@@ -64,6 +64,10 @@ class FakeSession:
             raise
         except ClientError as error:
             response = copy.deepcopy(error.response)
+
+        if model.http["method"] == "HEAD" and response["Error"]["Code"] == "AccessDenied":
+            response["Error"] = {"Code": "403", "Message": "Forbidden"}  # The response has no body.
+
         self.events.emit(
             f"after-call.{service}",
             http_response=SimpleNamespace(),
