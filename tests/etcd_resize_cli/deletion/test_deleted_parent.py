@@ -79,6 +79,15 @@ def test_parent_leads_to_the_last_snapshot_of_its_cluster(account: FakeAccount, 
     assert f"\n  RestoreFrom={snapshot}\n" in terminal.stderr
 
 
+def test_cluster_with_members_is_found_without_its_template(account: FakeAccount) -> None:
+    snapshot = add_deleted_cluster(account, add_deleted_stack(account))
+    account.responses = dict.fromkeys(
+        ("get_template", "get_template_summary"), build_error("ValidationError")
+    )
+
+    assert account.run(LIST_SNAPSHOTS).stdout.split()[-1] == snapshot
+
+
 def test_printed_restore_needs_neither_the_deleted_network_nor_the_name_of_the_parent(
     account: FakeAccount,
 ) -> None:
@@ -207,12 +216,12 @@ def test_missing_parent_names_its_cluster_and_advises_no_empty_one(
     assert account.run(advice).stdout.split()[-1] == snapshot
 
 
-@pytest.mark.parametrize("operation", ["list_stacks", "get_template_summary"])
+@pytest.mark.parametrize("operation", ["list_stacks", "get_template"])
 @pytest.mark.parametrize("failure", [THROTTLED, build_error("AccessDenied", status=403)])
 def test_failed_lookup_advises_no_empty_cluster(
     account: FakeAccount, operation: str, failure: Exception
 ) -> None:
-    add_deleted_cluster(account, add_deleted_stack(account))
+    add_deleted_stack(account, "Platform-Etcd-FAILED", add_deleted_stack(account))
     account.responses[operation] = failure
 
     error = account.run(LIST_SNAPSHOTS).error

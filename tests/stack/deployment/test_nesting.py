@@ -140,7 +140,7 @@ def test_template_for_cloudformation_is_resized_while_imported_and_restored_afte
         user.run(delete)
 
     (list_snapshots,) = read_command_blocks("docs/guides/nesting.md")["Restore a deleted cluster"]
-    printed = user.run(["exec 2>&1", *list_snapshots])
+    printed = user.run(list_snapshots)
     assert "VpcId=" not in printed
     (snapshot,) = re.findall(r"RestoreFrom=(\S+)", printed)
 
