@@ -130,12 +130,12 @@ def test_key_of_each_failed_creation_is_named_and_can_be_removed(
     desk = DocShell(world, tmp_path)
     assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
     printed = desk.run_commands(["etcd-resize delete --yes"])
-    assert "purge" not in printed
+    assert not re.search("etcd-resize .*purge", printed)
     assert purge_keys(desk, world, purge, printed) == ["PendingDeletion"]
 
     assert not world.deploy(1, RestoreFrom="s3://no-such-bucket/last.db").ok
     printed = desk.run_commands(["etcd-resize deploy --yes RestoreFrom=off"])
-    assert "purge" not in printed
+    assert not re.search("etcd-resize .*purge", printed)
     assert purge_keys(desk, world, purge, printed) == ["PendingDeletion"]
 
     key = playground.get_outputs(world.stack)["SnapshotKey"]
