@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -85,8 +86,9 @@ def test_data_comes_back_after_an_empty_stack_has_taken_the_name(
         shell.deploy(["sam deploy"])
         return playground.get_outputs(world.stack)["SnapshotsBucket"]
 
-    parameters = shell.build_substitutions()[" …"].split()
-    replace_in_samconfig('"ClusterSize=3",', "".join(f'"{item}",' for item in ["ClusterSize=1", *parameters]))
+    parameters = ["ClusterSize=1", *shell.build_substitutions()[" …"].split()]
+    section = "\n[default.deploy.parameters]\n"
+    replace_in_samconfig(section, f"{section}parameter_overrides = {json.dumps(parameters)}\n")
     real_bucket = deploy_and_get_bucket()
     report = shell.run_commands(["etcd-resize etcdctl put /data production", "etcd-resize delete --yes"])
     (snapshot,) = re.findall(r"s3://\S+\.db", report.splitlines()[-1])
