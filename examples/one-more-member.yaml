@@ -71,7 +71,7 @@ Resources:
     Properties:
       ServiceToken: !Ref Provider
       ServiceTimeout: 930
-      Release: 0.21.0 # The release of this project, as in template.yaml.
+      Release: 0.22.0 # The release of this project, as in template.yaml.
       ClusterName: !Ref ClusterName
       ClusterSize: 1
       ExistingEndpoints: !Ref ClientEndpoints

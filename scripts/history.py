@@ -40,6 +40,7 @@ RELEASED_COMMITS = {
     "0.18.0": "cf60e6aca322e2725ec67682f6e6674a67054f16",
     "0.19.0": "e1c52d70bad2662b5e32e0f1641baaab6a4211d9",
     "0.20.0": "8a64e388ea1083206482d93c0258feb93ca56d4c",
+    "0.21.0": "609a93b9240b800d91e8143b01ec4337f484ade3",
 }
 """The commit of each release, the oldest first. The repository has no tags."""
 LATEST_RELEASE = list(RELEASED_COMMITS)[-1]

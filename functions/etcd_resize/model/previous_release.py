@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from etcd_resize.model.formats.versions import parse_release_number
 
-PREVIOUS_RELEASE_NAME = "0.20"
-PREVIOUS_RELEASE_COMMIT = "8a64e388"
+PREVIOUS_RELEASE_NAME = "0.21"
+PREVIOUS_RELEASE_COMMIT = "609a93b9"
 """The commit of the previous release. The repository has no tags."""
 
 PREVIOUS_RELEASE = parse_release_number(f"{PREVIOUS_RELEASE_NAME}.0")

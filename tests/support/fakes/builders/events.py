@@ -16,7 +16,7 @@ STATE_PREFIX = "etcd/stacks/etcd"
 """The key prefix under which the state store keeps the stack's files."""
 
 SETTINGS = {
-    "Release": "0.21.0",
+    "Release": "0.22.0",
     "ClusterName": "etcd",
     "ClusterSize": "1",
     "ExistingEndpoints": "",
