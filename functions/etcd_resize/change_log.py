@@ -21,7 +21,7 @@ from etcd_resize.planning import change_descriptions as descriptions
 from etcd_resize.planning.change_descriptions import Change
 
 MAX_NAME_LENGTH = 128
-"""How many characters of a name are logged. The name can be any text that a user has typed."""
+"""How many characters of a name are logged. etcd does not limit the names of users and members."""
 
 logger = logging.getLogger(__name__)
 
@@ -76,6 +76,7 @@ def _log_outcomes(
 
     if request and (change := descriptions.describe_request(request, response)):
         outcome = descriptions.judge_response(request, response, invocation.error)
+        change = descriptions.omit_invalid_subject(change, request, outcome)
     elif invocation.error and (change := descriptions.describe_failed_stack_event(event, invocation.error)):
         outcome = descriptions.judge_error(invocation.error)
     else:
@@ -122,7 +123,7 @@ def log_change(change: Change, outcome: Outcome, stack: str = "") -> None:
         _truncate_name(change.subject),
         outcome,
         invocation.caller,
-        _truncate_name(stack or invocation.stack),
+        stack or invocation.stack,
     )
     logger.info("%s", format_change_record(record))
 

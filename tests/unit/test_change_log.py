@@ -25,6 +25,7 @@ from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning import change_descriptions as descriptions
 from etcd_resize.planning.change_descriptions import Change
 from tests.support.fakes.services.restore_source import SNAPSHOT_URI, BucketWithSnapshot
+from tests.support.fakes.stacks.certificates import invoke_action
 from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.sweep.stack import SweptCluster
 from tests.support.sweep.worlds import situations
@@ -334,10 +335,39 @@ def test_caller_is_named_only_with_evidence(event: dict[str, Any], caller: str) 
 def test_name_stays_in_one_bounded_line(read_lines: Lines, caplog: pytest.LogCaptureFixture) -> None:
     name = 'a"}\netcd_resize_change {"action": "x"}\x1b[2K\u2028' * 1000
 
-    send(maintenance.RemoveUser(name), {"Refused": "no"})
+    send(maintenance.RemoveUser(name), {"Removed": name})
 
-    assert read_lines() == [("remove user", f"{name[: change_log.MAX_NAME_LENGTH]}...", "refused", ARN)]
+    assert read_lines() == [("remove user", f"{name[: change_log.MAX_NAME_LENGTH]}...", "done", ARN)]
     assert caplog.messages[0].isprintable()
+
+
+@pytest.mark.parametrize("result", [{"Refused": "no"}, Unanswered("lost")])
+@pytest.mark.parametrize("text", [f"orders:{PRIVATE}", f"orders,{PRIVATE}", f"a {PRIVATE}", PRIVATE * 20])
+def test_invalid_name_is_not_logged(
+    text: str, result: object, read_lines: Lines, caplog: pytest.LogCaptureFixture
+) -> None:
+    for operation, _, _ in CHANGES:
+        fields: dict[str, Any] = {
+            name: (text,) if isinstance(value, tuple) else text
+            for name, value in vars(operation).items()
+            if isinstance(value, str) or (name == "members" and isinstance(value, tuple))
+        }
+        send(replace(operation, **fields), result)  # type: ignore[type-var]
+
+    assert len(read_lines()) == len(CHANGES)
+    assert PRIVATE not in caplog.text
+
+
+@pytest.mark.parametrize("action", ["add", "renew", "revoke"])
+@pytest.mark.usefixtures("read_lines")
+def test_refused_client_name_is_in_no_line_of_the_log(action: str, caplog: pytest.LogCaptureFixture) -> None:
+    world = situations.create_healthy_stack(1, Tls="on")
+
+    response = invoke_action(world, action, f"orders:{PRIVATE}")
+
+    assert "Refused" in response
+    assert f"client {action} " in caplog.text
+    assert PRIVATE not in caplog.text
 
 
 def test_read_cannot_hide_another_request_in_its_event() -> None:

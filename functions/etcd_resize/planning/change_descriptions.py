@@ -2,7 +2,7 @@
 
 A request is a change unless it is read-only or listed in ``UNLOGGED_REQUESTS``. A new request is therefore logged under
 its wire name until ``describe_request`` has a case for it. A subject must never be a key, a prefix, a value or a
-password.
+password. A user can type any of them in place of a name, so each subject passes ``omit_invalid_subject``.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from etcd_resize.model.maintenance import maintenance_operations as maintenance
 from etcd_resize.model.membership import Member, format_hex_id
 from etcd_resize.model.recovery import prefix_restore
 from etcd_resize.model.recovery.request import RecoveryRequest
+from etcd_resize.planning.access.users import USER_NAME_PATTERN
 
 UNLOGGED_REQUESTS = frozenset[type](
     {
@@ -58,6 +59,7 @@ UNLOGGED_REQUESTS = frozenset[type](
 )
 _REFUSAL_KEYS = frozenset({"Refused", "Nothing"})
 _IDENTITY_PATTERN = re.compile(r"arn:aws[a-z-]{0,12}:(?:iam|sts)::[0-9]{12}:[!-~]{1,600}")
+_STACK_NAME_PATTERN = re.compile(r"[A-Za-z0-9-]{1,128}")
 
 
 class Change(NamedTuple):
@@ -83,10 +85,12 @@ def identify_caller(event: Mapping[str, Any]) -> str:
 
 
 def identify_stack(event: Mapping[str, Any], request: FunctionOperation[Any] | None) -> str:
-    """Return the name of the stack that an event concerns, or an empty string if it names none."""
+    """Return the name of the stack that an event concerns, or an empty string if it has no valid one."""
     if request:
-        return str(getattr(request, "stack", "")).rpartition("/")[2]
-    return parse_stack_name(str(event.get("StackId", "")))
+        name = str(getattr(request, "stack", "")).rpartition("/")[2]
+    else:
+        name = parse_stack_name(str(event.get("StackId", "")))
+    return name if _STACK_NAME_PATTERN.fullmatch(name) else ""
 
 
 def list_request_types(base: Any = FunctionOperation) -> Iterator[Any]:
@@ -173,6 +177,18 @@ def describe_request(request: FunctionOperation[Any], response: Mapping[str, Any
         case prefix_restore.WriteKeys():
             return _describe_prefix_restore(request, response)
     return Change(request.wire_name or request.envelope)
+
+
+def omit_invalid_subject(change: Change, request: FunctionOperation[Any], outcome: Outcome) -> Change:
+    """Return the change that a request asks for, without its subject if that may be something other than a name.
+
+    A request that is done has validated its subject, which may be a user or a snapshot that another tool has named.
+    """
+    if isinstance(request, IsolationRequest):  # It is also done if it names an unknown member.
+        is_valid = all(USER_NAME_PATTERN.fullmatch(name) for name in request.members)
+    else:
+        is_valid = outcome == Outcome.DONE or bool(USER_NAME_PATTERN.fullmatch(change.subject))
+    return change if is_valid else Change(change.action)
 
 
 def describe_failed_stack_event(event: Mapping[str, Any], error: BaseException) -> Change | None:
