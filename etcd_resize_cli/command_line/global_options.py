@@ -15,9 +15,8 @@ Baseline = dict[tuple[str, str], dict[str, str]]
 
 
 def is_global_option(word: str) -> bool:
-    """Return whether a word is a global option or its abbreviation, with or without ``=VALUE``."""
-    option = word.partition("=")[0]
-    return len(option) > len("--") and any(name.startswith(option) for name in GLOBAL_OPTION_NAMES)
+    """Return whether a word is a global option, with or without ``=VALUE``."""
+    return word.partition("=")[0] in GLOBAL_OPTION_NAMES
 
 
 @dataclass(frozen=True)

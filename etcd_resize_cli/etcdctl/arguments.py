@@ -9,7 +9,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from etcd_resize_cli.command_line.global_options import is_global_option
+from etcd_resize_cli.command_line.global_options import GLOBAL_OPTION_NAMES
 from etcd_resize_cli.errors import CommandError
 
 COMMANDS = (
@@ -85,12 +85,7 @@ class EtcdctlArguments:
         # After --, a key and the value of a put may look like options. etcdctl ignores any further arguments of a put.
         literal_count = 2 if self.command == "put" else 1
         for word in (*flags, *literals[literal_count:]):
-            if is_global_option(word):
-                option = word.partition("=")[0]
-                raise CommandError(
-                    f"{option} is an option of etcd-resize, so it must stand before etcdctl's first argument."
-                    " Nothing has run"
-                )
+            _refuse_global_option(word.partition("=")[0])
 
         if reason := REFUSED_COMMANDS.get(self.command):
             raise CommandError(f"etcdctl {self.command} {reason}")
@@ -125,6 +120,19 @@ class EtcdctlArguments:
                 flags.append("-d")
 
         return flags, list(words)
+
+
+def _refuse_global_option(word: str) -> None:
+    """Raise CommandError for a global option or its abbreviation, with which the user means another cluster."""
+    option = next((name for name in GLOBAL_OPTION_NAMES if name.startswith(word)), None)
+    if not option or len(word) <= len("--"):
+        return
+
+    typo = "" if word == option else f"etcdctl does not take {word}: do you mean {option}? "
+    raise CommandError(
+        f"{typo}{option} is an option of etcd-resize, so it must stand before etcdctl's first argument."
+        " Nothing has run"
+    )
 
 
 def _expand_abbreviation(word: str, names: Collection[str]) -> str:

@@ -71,6 +71,7 @@ def test_real_etcdctl_finds_the_same_command(version: str) -> None:
     [
         ("snapshot save a.db", "run etcd-resize snapshot"),
         ("--stack orders s sa a.db", "run etcd-resize --stack orders snapshot"),
+        ("--reg eu-west-1 del a", "etcdctl does not take --reg: do you mean --region?"),
         ("check perf", "would flood the proxy function"),
         ("--endpoints 127.0.0.1:1 get a", "--endpoints would lead etcdctl past the relay"),
         ("get a --endpoints=127.0.0.1:1", "--endpoints would lead etcdctl past the relay"),
@@ -137,8 +138,8 @@ def test_keys_and_values_may_look_like_commands_and_flags(arguments: str) -> Non
     [
         ("etcdctl --user a get --help", "etcdctl", "--user a get --help"),
         (
-            "--stack etcdctl etcdctl --reg=x --profile p get a",
-            "--stack etcdctl etcdctl --reg=x --profile p",
+            "--stack etcdctl etcdctl --region=x --profile p get a",
+            "--stack etcdctl etcdctl --region=x --profile p",
             "get a",
         ),
         ("etcdctl -- put a -- -1 --version", "etcdctl", "put a -- -1 --version"),

@@ -215,9 +215,9 @@ def test_invalid_arguments_without_a_snapshot_get_one_message(
 
 
 @pytest.mark.parametrize(
-    "arguments", ["--yes s3://b/k --a etcd-1 A=1 --o", "--stack s --a etcd-1 s3://b/k A=1 --o --y"]
+    "arguments", ["--yes s3://b/k --abandon etcd-1 A=1", "--stack s --abandon etcd-1 s3://b/k A=1 --yes"]
 )
-def test_snapshot_can_follow_options_and_their_abbreviations(arguments: str) -> None:
+def test_snapshot_can_follow_options(arguments: str) -> None:
     parsed = _parse_arguments(["restore", *arguments.split()])
     assert (parsed.snapshot, parsed.words, parsed.abandon) == ("s3://b/k", ["A=1"], ["etcd-1"])
 
