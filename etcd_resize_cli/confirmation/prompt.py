@@ -89,5 +89,7 @@ def _ask_for_stack_name(name: str, action: str, abort_message: str) -> None:
         user_input = sys.stdin.readline()
     if not user_input:
         raise CommandError(f"\n{abort_message}: without a terminal, add --yes")
-    if user_input.strip() != name:
-        raise CommandError(abort_message)
+
+    answer = user_input.strip()
+    if answer != name:
+        raise CommandError(f"{abort_message}: you typed {answer!r}, but the name of the stack is {name}")

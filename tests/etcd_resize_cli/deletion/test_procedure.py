@@ -75,7 +75,7 @@ def test_stack_is_not_deleted_if_unmanaged_members_would_lose_quorum() -> None:
 
     # After the stack's members have been removed, the others no longer depend on them.
     health["members"] = [other]
-    with pytest.raises(CommandFailedError, match=r"^nothing was deleted$"):
+    with pytest.raises(CommandFailedError, match=r"^nothing was deleted: you typed"):
         cluster.account.run("etcd-resize delete", Terminal(lambda _: "no")).check_exit_status()
 
 
@@ -117,7 +117,8 @@ def test_delete_prints_restore_command_for_newest_snapshot(
 def test_delete_promises_no_snapshot_of_a_stack_that_was_never_created(account: FakeAccount) -> None:
     account.cloudformation.add_stack("etcd", "ROLLBACK_COMPLETE")
     terminal = account.run("etcd-resize delete", Terminal(lambda _: "no"))
-    assert (terminal.exit_status, terminal.stderr) == (1, "nothing was deleted\n")
+    assert terminal.exit_status == 1
+    assert terminal.stderr == "nothing was deleted: you typed 'no', but the name of the stack is etcd\n"
     assert "snapshot" not in terminal.stdout
 
 

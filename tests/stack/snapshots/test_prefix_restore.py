@@ -55,7 +55,7 @@ def test_documented_commands_restore_one_prefix_while_etcd_keeps_running(
         printed = shell.run_commands([f"! {overwrite_commands[0]}"], uri, answers="no\n")
         assert f"1  missing: will be written\n             {DELETED.decode()}\n" in printed
         assert "to write 2 keys: " in printed
-        assert printed.endswith("nothing was changed\n")
+        assert "nothing was changed: you typed" in printed
         assert read_values() == {CHANGED: b"confidential-new"}
 
         printed += shell.run_commands(restore_commands, uri, answers=confirmation)
