@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from typing import Any
 
 from etcd_resize_cli.cloud.iam.role_prefixes import (
@@ -89,6 +90,16 @@ def build_prefix_role_policy(name: str, reach: RoleReach) -> dict[str, Any]:
         statements += _deny_changes_of_role_stacks(statements, reach.prefix)
         statements += [*_merge_grants(_grant_named_resources(reach), reach.prefix), IMPORT_DENIAL]
     return _build_document(name, statements)
+
+
+def list_allowing_statements(document: dict[str, Any], action: str) -> list[Statement]:
+    """Return the statements of a policy that allow an action."""
+    return [
+        statement
+        for statement in document["Statement"]
+        if statement["Effect"] == "Allow"
+        and any(fnmatchcase(action, pattern) for pattern in statement["Action"])
+    ]
 
 
 def fits_into_managed_policy(document: object) -> bool:

@@ -12,14 +12,14 @@ import re
 from collections.abc import Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 
 from etcd_resize.aws import ACCESS_DENIED_CODES, is_outage_error, is_permanent_error
 from etcd_resize.errors import MISSING_PERMISSION_PAGE, Forbidden
 from etcd_resize.model.aws.denials import sanitize_aws_message
-from etcd_resize_cli.cloud.session.permissions import describe_purpose, find_smallest_policy, get_iam_action
+from etcd_resize_cli.cloud.session.permissions import describe_purpose, get_iam_action
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.manual.topics import format_reading_hints
 from etcd_resize_cli.terminal.output import print_to_stderr
@@ -35,11 +35,14 @@ CALL_ERRORS = (BotoCoreError, ClientError, CommandError)
 PAGE = "docs/reference/permissions.md"
 
 
-class Denial(NamedTuple):
+@dataclass(frozen=True, order=True)
+class Denial:
     """A permission that AWS has denied, and the purpose for which the command needs it."""
 
     purpose: str
     action: str
+    resource: str = field(default="", compare=False)
+    """The ARN or the name of the resource, or empty if AWS has not named it."""
 
 
 @dataclass(frozen=True)
@@ -96,7 +99,8 @@ def _record_denial(parsed: dict[str, Any], model: Any, context: Mapping[str, Any
         resource = ""
         message = f"{message} (the call needs {action})"
 
-    denial = Denial(describe_purpose(action, resource or context.get("s3_arn", "")), action)
+    resource = resource or context.get("s3_arn", "")
+    denial = Denial(describe_purpose(action, resource), action, resource)
     error["Message"] = message
     parsed[RESPONSE_KEY] = denial
     _current_log.get().is_reported.setdefault(denial, False)
@@ -173,21 +177,14 @@ def format_denial(error: BaseException) -> str:
     )
 
 
-def format_policy_hint(error: BaseException) -> str:
-    """Name the operators' policy that includes the permission whose denial has caused an error.
-
-    Return an empty string if the cause is no denial, or if none of the policies can help.
-    """
+def find_grantable_denial(error: BaseException) -> Denial | None:
+    """Return the denial that has caused an error, or None if there is none, or if no IAM policy can end it."""
     response = _get_response(error)
-    if not (denial := response.get(RESPONSE_KEY)):
-        return format_policy_hint(error.__cause__) if error.__cause__ else ""
+    if RESPONSE_KEY not in response:
+        return find_grantable_denial(error.__cause__) if error.__cause__ else None
 
-    policy = find_smallest_policy(denial.action, denial.purpose)
-    if not policy or SERVICE_CONTROL_POLICY_MESSAGE in response["Error"]["Message"]:
-        return ""
-    return (
-        f"The {policy} policy includes this permission. To print it, run etcd-resize role --policy {policy}"
-    )
+    is_grantable = SERVICE_CONTROL_POLICY_MESSAGE not in response["Error"]["Message"]
+    return response[RESPONSE_KEY] if is_grantable else None
 
 
 def warn_about_skipped_steps() -> None:

@@ -222,14 +222,6 @@ def get_iam_action(service: str, operation: str) -> str:
     return _ACTION_BY_OPERATION.get(name, name)
 
 
-def find_smallest_policy(action: str, purpose: str) -> str:
-    """Return the name of the smallest policy that grants an action for this purpose, or an empty string."""
-    for name, grants in GRANTS_BY_POLICY.items():
-        if any(grant.purpose == purpose and action in grant.actions.split() for grant in grants):
-            return name
-    return ""
-
-
 def describe_purpose(action: str, resource: str) -> str:
     """Return why the command needs an action. If the action has several purposes, the resource's ARN selects one."""
     grants = [grant for grant in ALL_GRANTS if action in grant.actions.split()]

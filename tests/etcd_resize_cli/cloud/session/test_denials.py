@@ -71,24 +71,6 @@ def test_denied_head_request_names_its_permission(account: Account, bucket: str,
     assert denials.format_denial(error).startswith(f"cannot {purpose} without the permission s3:GetObject.")
 
 
-@pytest.mark.parametrize(
-    ("method", "bucket", "message", "policy"),
-    [
-        ("put_object", "orders-snapshots-1", "Forbidden", "on-call"),
-        ("head_object", "orders-snapshots-1", "Forbidden", "deploy"),
-        ("put_object", "other", "Forbidden", ""),
-        ("put_object", "orders-snapshots-1", "with an explicit deny in a service control policy", ""),
-    ],
-)
-def test_error_that_a_denial_has_caused_names_the_policy_with_the_permission(
-    account: Account, method: str, bucket: str, message: str, policy: str
-) -> None:
-    error = CommandError("cannot continue")
-    error.__cause__ = fail_call(account, f"s3 {method}", "AccessDenied", message, Bucket=bucket, Key="key")
-
-    assert denials.format_policy_hint(error).partition("--policy ")[2] == policy
-
-
 def test_reported_denial_and_other_errors_cause_no_warning(
     account: Account, capsys: pytest.CaptureFixture[str]
 ) -> None:
