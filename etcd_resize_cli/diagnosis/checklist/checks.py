@@ -327,9 +327,15 @@ def check_restarts(facts: Facts) -> Item:
     return Item(ItemState.DONE, "The stack restarts a dead member.")
 
 
-def describe_authentication(_facts: Facts) -> Item:
-    """Describe the choice of etcd's authentication, which is not looked up."""
-    text = "If several applications share the cluster, enable authentication to limit each to its own keys."
+def describe_authentication(facts: Facts) -> Item:
+    """Describe the choice of etcd's authentication."""
+    benefit = "If several applications share the cluster, authentication can limit each to its own keys."
+    texts = {
+        True: "Authentication is on, so each application reaches only the keys of its user.",
+        False: f"Authentication is off. {benefit}",
+        None: f"The stack has not reported whether authentication is on. {benefit}",
+    }
+    text = texts[facts.situation.report.has_authentication]
     return Item(ItemState.CHOICE, text, page="docs/guides/etcd-auth.md")
 
 

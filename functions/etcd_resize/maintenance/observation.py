@@ -106,7 +106,7 @@ def _examine_cluster(gateway: ProxyGateway, observed: Observations, key: str) ->
         view=view,
         voter_tests={voter_test.member_id: voter_test for voter_test in result.voter_checks},
         paused_patroni=result.paused_patroni,
-        accepts_anonymous_clients=result.accepts_anonymous_clients,
+        has_authentication=result.has_authentication,
         links=build_peer_links(result),
         metrics=map_metrics_to_hosts(result),
         problem=Problem("login", result.permission_error) if result.permission_error else None,

@@ -128,7 +128,7 @@ def read_cluster_status_and_test_voters(
         store = key_values.EtcdKeyStore(etcd)
         find_paused = partial(patroni_keys.find_paused_clusters, store, delete_resumed=bool(key))
         paused = _run_optional_probe(find_paused) if view.has_quorum else None
-        is_anonymous_accepted = _run_optional_probe(etcd.probe_anonymous_access) if view.has_quorum else None
+        has_authentication = _run_optional_probe(etcd.probe_authentication) if view.has_quorum else None
 
         metrics_by_url = metrics.result() or {}
         return operations.ExaminationWithStatuses(
@@ -137,7 +137,7 @@ def read_cluster_status_and_test_voters(
             permission_problem,
             tuple(metrics_by_url.values()),
             paused_patroni=paused,
-            accepts_anonymous_clients=is_anonymous_accepted,
+            has_authentication=has_authentication,
         )
 
 

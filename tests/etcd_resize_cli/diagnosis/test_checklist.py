@@ -104,6 +104,16 @@ def test_prepared_cluster_passes_whatever_the_choices_are(zones: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("is_enabled", "beginning"),
+    [(True, "Authentication is on"), (False, "Authentication is off"), (None, "The stack has not reported")],
+)
+def test_checklist_says_whether_authentication_is_on(*, is_enabled: bool | None, beginning: str) -> None:
+    facts = build_facts("abc", report={"has_authentication": is_enabled})
+
+    assert build_checklist(facts)["authentication"].text.startswith(beginning)
+
+
+@pytest.mark.parametrize(
     ("zones", "expected"),
     [
         ("a", dict.fromkeys(("size", "zones", "restarts"), "etcd-resize resize 3")),

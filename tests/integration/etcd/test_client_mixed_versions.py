@@ -185,7 +185,7 @@ def test_no_request_makes_a_member_exit(
         client_urls, [member.peer_urls[0] for member in view.members], None, None, user
     )
     assert [probe.has_authentication for probe in probes.clients] == [bool(user)] * 3
-    assert client.probe_anonymous_access() is (user is None)
+    assert client.probe_authentication() is (user is not None)
 
     fourth = cluster.identities[3]
     add_learner_with_retries(client, fourth.peer_url)

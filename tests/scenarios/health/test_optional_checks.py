@@ -98,7 +98,7 @@ def test_only_the_required_calls_to_aws_can_fail_the_report(
         ("is_serving_v2_api", lambda report: report["members"][0]["serves_v2"] is None),
         ("fetch_metrics", lambda report: len(report["links"]["unmeasured"]) == 3),
         ("call_kv_service", lambda report: report["paused_patroni"] is None),
-        ("probe_anonymous_access", lambda report: report["accepts_anonymous_clients"] is None),
+        ("probe_authentication", lambda report: report["has_authentication"] is None),
     ],
 )
 def test_no_probe_can_fail_the_report(

@@ -88,6 +88,8 @@ class FakeMemberServer:
             if token:
                 context.abort(grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
             context.abort(INVALID, f"etcdserver: {self.cluster.no_user_error}")
+        if name == "AuthStatus":
+            return self._read_auth_status(context)
         if name == "MemberAdd" and self.cluster.member_add_error:
             context.abort(FAILED, self.cluster.member_add_error)
         if name == "MemberList":
@@ -108,6 +110,11 @@ class FakeMemberServer:
             status.header.cluster_id, status.header.member_id = 1, self.id
             return bytes(status.SerializeToString())
         return etcdrpc.SnapshotResponse(blob=SNAPSHOT).SerializeToString() if name == "Snapshot" else b""
+
+    def _read_auth_status(self, context: grpc.ServicerContext) -> bytes:
+        if not self.cluster.has_quorum:
+            context.abort(grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
+        return bytes(wire.AuthStatusResponse(enabled=self.cluster.auth_enabled).SerializeToString())
 
     def _authenticate(self, request: Any, context: grpc.ServicerContext) -> bytes:
         if not self.cluster.has_quorum:
@@ -236,18 +243,20 @@ def test_no_login_without_auth(cluster: FakeAuthCluster, connect: Connect) -> No
 
 
 @pytest.mark.parametrize("auth_enabled", [True, False])
-def test_anonymous_access_is_reported_only_with_evidence(
+def test_authentication_is_reported_only_with_evidence_and_without_a_failed_login(
     cluster: FakeAuthCluster, connect: Connect, *, auth_enabled: bool
 ) -> None:
     cluster.auth_enabled = auth_enabled
     gateway = connect(ROOT)
-    assert gateway.probe_anonymous_access() is None
+    assert gateway.probe_authentication() is None
 
     gateway.observe_cluster()
-    assert gateway.probe_anonymous_access() == (not auth_enabled)
+    logins = cluster.list_logins()
+    assert gateway.probe_authentication() == auth_enabled
+    assert cluster.list_logins() == logins
 
     cluster.has_quorum = False
-    assert gateway.probe_anonymous_access() is None
+    assert gateway.probe_authentication() is None
 
 
 def test_failed_change_of_users_stops_the_later_ones(cluster: FakeAuthCluster, connect: Connect) -> None:

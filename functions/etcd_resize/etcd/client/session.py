@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -316,22 +316,6 @@ class ClusterSession:
         self._interceptor.token = ""
         for connection in self._connections.values():
             connection.interceptor.token = ""
-
-    def probe_anonymous_access(self) -> bool | None:
-        """Return whether etcd serves a client without a certificate or a password, or None if that is unknown.
-
-        The probe is a login that fails. Unlike a read, it does not count as the traffic of a client, which would hold
-        up an adoption. It has its own connection, because the others may have a token.
-        """
-        if self._credentials:
-            return False
-        if not self._healthy_voters:
-            return None
-
-        url = self._get_member_url(self._healthy_voters[0])
-        with closing(Connection(url, None, TokenInterceptor())) as connection, suppress(grpc.RpcError):
-            return not connection.detect_authentication()
-        return None
 
     def is_responding(self, member: Member) -> bool:
         """Return whether ``member`` accepts new requests."""

@@ -12,7 +12,7 @@ from etcd3 import etcdrpc
 from google.protobuf.json_format import MessageToDict, ParseDict
 
 from etcd_resize import membership_pb2 as wire
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.client.connection import (
     CHANGE_TIMEOUT_SECONDS,
@@ -108,6 +108,20 @@ class UserCalls(ClusterSession):
     def _are_all_members_newer_than_3_4(self) -> bool:
         """Return whether every member, including the learners, has just reported etcd 3.5 or newer."""
         return all(releases.is_newer_than_3_4(member.health.version) for member in self._members)
+
+    def probe_authentication(self) -> bool | None:
+        """Return whether authentication is enabled, or None if that is unknown.
+
+        If a member may run etcd 3.4, only a failed login tells, which etcd's alerts count. That is worth it only
+        without TLS, where the answer decides whether the data is exposed. No call counts as a client's traffic.
+        """
+        if not self._healthy_voters or (self._credentials and not self._are_all_members_newer_than_3_4()):
+            return None
+
+        try:
+            return self.asks_for_users()
+        except (Refused, Retryable):
+            return None
 
     def asks_for_users(self) -> bool:
         """Return whether authentication is enabled in etcd."""

@@ -121,8 +121,8 @@ class Observations:
     """The date of each stop that AWS is known to have scheduled, by instance ID."""
     paused_patroni: tuple[str, ...] | None = None
     """The prefixes of the Patroni clusters that are still paused by a recovery, or None if that is unknown."""
-    accepts_anonymous_clients: bool | None = None
-    """Whether etcd serves a client that has neither a certificate nor a password, or None if that is unknown."""
+    has_authentication: bool | None = None
+    """Whether etcd's authentication is enabled, or None if that is unknown."""
     newer_etcd: str = ""
     """The newest patch release of etcd, if a member has an older one."""
     quota: int = 0

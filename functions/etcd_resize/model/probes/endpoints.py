@@ -53,8 +53,8 @@ class ClusterExamination:
     """The metrics of the members from which they could be read."""
     paused_patroni: tuple[str, ...] | None = None
     """The prefixes of the Patroni clusters that are still paused by a recovery, or None if that is unknown."""
-    accepts_anonymous_clients: bool | None = None
-    """Whether etcd serves a client that has neither a certificate nor a password, or None if that is unknown."""
+    has_authentication: bool | None = None
+    """Whether etcd's authentication is enabled, or None if that is unknown."""
 
     @property
     def v2_member_names(self) -> list[str]:

@@ -45,7 +45,7 @@ def test_only_the_traffic_of_clients_is_counted(
         measure(lambda: read_cluster_status_and_test_voters(client, time, view.cluster_id, HEALTH_KEY, "1"))
         == ClientTraffic()
     )
-    assert client.probe_anonymous_access() is True
+    assert client.probe_authentication() is False
     write_key = partial(client.measure_write_latency, view.voters[0], "key", "value")
     assert measure(write_key) == ClientTraffic(requests=1)
     (activity,) = client.fetch_activity(cluster.endpoints)

@@ -351,8 +351,8 @@ class FakeGateway:
     def asks_for_users(self) -> bool:
         return self.cluster.root is not None
 
-    def probe_anonymous_access(self) -> bool | None:
-        return self.cluster.root is None and not any(url.startswith("https:") for url in self.endpoints)
+    def probe_authentication(self) -> bool | None:
+        return self.asks_for_users()
 
     def add_learner(self, peer_url: str) -> None:
         cluster = self.cluster
