@@ -55,6 +55,9 @@ EXAMPLES = {
         "Let it also read shared keys": "etcd-resize user add orders --prefix /service/orders/ --read-prefix /flags/",
         "Add an administrator": "etcd-resize user add admin --root",
     },
+    "user change": {
+        "Name all that it needs": "etcd-resize user change orders --prefix /service/orders/ --read-prefix /flags/",
+    },
     "user list": {"": "etcd-resize user list"},
     "user remove": {"": "etcd-resize user remove orders"},
     "user enable-auth": {"Require a login, once every client has a user": "etcd-resize user enable-auth"},

@@ -162,10 +162,12 @@ def test_shell_reads_the_scope_of_patroni(scope: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["orders", "-x", "--yes", "@ops"])
-def test_advice_to_remove_a_user_names_that_user(name: str) -> None:
+def test_advice_to_change_a_user_names_that_user(name: str) -> None:
     with pytest.raises(Refused) as refusal:
-        users.plan_add_user(name, None, "password", [users.UserAccount(name, ())], [], [])
-    (command,) = re.findall(r"run (.*) first", str(refusal.value))
+        users.plan_add_user(
+            name, users.PrefixAccess(("/a/",)), "password", [users.UserAccount(name, ())], [], []
+        )
+    (command,) = re.findall(r"prefixes with (.*)", str(refusal.value))
     assert build_parser().parse_args(read_with_shell(command)).user == name
 
 

@@ -42,6 +42,7 @@ CHANGES: list[tuple[FunctionOperation[Any], str, str]] = [
     (maintenance.AddUser("orders", PRIVATE, PRIVATE), "add user", "orders"),
     (maintenance.AddUser("ana", PRIVATE, root="yes"), "add administrator", "ana"),
     (maintenance.AddUserWithPrefixes("orders", PRIVATE, [PRIVATE], [PRIVATE]), "add user", "orders"),
+    (maintenance.ChangeUser("orders", [PRIVATE], [PRIVATE], [PRIVATE]), "change user", "orders"),
     (maintenance.RemoveUser("orders"), "remove user", "orders"),
     (maintenance.EnableAuthentication(), "enable authentication", ""),
     (maintenance.DisableAuthentication(), "disable authentication", ""),

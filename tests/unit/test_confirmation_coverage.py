@@ -30,7 +30,7 @@ EXEMPTIONS = {
 }
 FIXED_TERMS = {
     "defragment.py:run": "The user discards the whole history, whatever it contains.",
-    "etcd_users.py:confirm_and_enable_or_disable_auth": "Disabling the authentication locks nobody out.",
+    "etcd_users.py:disable_authentication": "Disabling the authentication locks nobody out.",
     "prefix_restore.py:restore_prefix": "The function writes each planned key only if it is unchanged.",
 }
 """The questions that observe nothing again, apart from the stack and its stored state."""

@@ -127,6 +127,7 @@ ROUTES: Mapping[str, Route[MaintenanceContext]] = index_routes(
     operations.ListUsers.route_to(lambda context, _: authentication.list_users_and_access_gaps(context)),
     operations.AddUser.route_to(authentication.add_user),
     operations.AddUserWithPrefixes.route_to(authentication.add_user_with_prefixes),
+    operations.ChangeUser.route_to(authentication.change_user),
     operations.RemoveUser.route_to(lambda context, request: authentication.remove_user(context, request.user)),
     operations.EnableAuthentication.route_to(lambda context, _: authentication.enable_authentication(context)),
     operations.DisableAuthentication.route_to(lambda context, _: authentication.disable_authentication(context)),

@@ -73,6 +73,7 @@ def list_users_and_access_gaps(context: MaintenanceContext) -> operations.UserLi
             )
         ),
         "AcceptsPrefixLists": True,
+        "AcceptsUserChanges": True,
     }
 
 
@@ -106,6 +107,27 @@ def _create_user(
     return {
         "Authentication": "enabled" if context.gateway.asks_for_users() else "disabled",
         "Others": ", ".join(map(format_name, other_users)),
+    }
+
+
+def change_user(context: MaintenanceContext, request: operations.ChangeUser) -> operations.ChangedUser:
+    """Give an etcd user exactly the requested prefixes. Raise Refused if it would lose more than was confirmed."""
+    accounts, _ = _read_users_and_roles(context)
+    old = users.get_changeable_access(request.user, accounts, _get_reserved_user_names(context))
+    new = users.parse_prefix_access(request.prefixes, request.read_prefixes, old.prefixes)
+    calls, other_users = users.plan_change_user(request.user, old, new, accounts)
+    authentication = "enabled" if context.gateway.asks_for_users() else "disabled"
+
+    if calls and not request.dry_run:
+        if set(old.subtract(new).prefixes) - set(request.confirmed_losses):
+            raise Refused("the user's permissions have changed meanwhile", "run this command again")
+        context.gateway.auth(*calls)
+
+    return {
+        "Authentication": authentication,
+        "Others": ", ".join(map(format_name, other_users)),
+        "OldPrefixes": list(old.writable),
+        "OldReadPrefixes": list(old.read_only),
     }
 
 

@@ -151,6 +151,8 @@ def describe_request(request: FunctionOperation[Any], response: Mapping[str, Any
             return Change("add administrator" if request.root == "yes" else "add user", request.user)
         case maintenance.AddUserWithPrefixes():
             return Change("add user", request.user)
+        case maintenance.ChangeUser():
+            return Change("change user", request.user)
         case maintenance.RemoveUser():
             return Change("remove user", request.user)
         case maintenance.EnableAuthentication():

@@ -381,11 +381,11 @@ def test_removal_prints_the_commands_that_lock_the_application_out(
 
     account = SimulatedCluster(world).account
     listing = LISTING | {"Authentication": authentication}
-    second_response = Refused("no quorum", remedy="") if authentication == "unknown" else listing
-    responses = [{"Removed": "orders"}, second_response]
+    list_response = Refused("no quorum", remedy="") if authentication == "unknown" else listing
+    responses = [list_response, {"Removed": "orders"}, list_response]
     account.lambda_.functions["etcd-etcd-upkeep"] = Mock(side_effect=responses)
 
-    terminal = account.run("etcd-resize user remove orders")
+    terminal = account.run("etcd-resize user remove orders --no-disconnect")
     assert (terminal.exit_status, access in terminal.stdout) == (0, True), terminal.output
 
     commands = find_advised_commands(terminal.stdout)

@@ -174,7 +174,7 @@ def test_refusal_of_a_prefix_names_the_character(prefix: str, cause: str) -> Non
     assert str(refusal.value).endswith("like /service/orders/")
 
 
-@pytest.mark.parametrize("prefix", ["/bob's/", "/a*/", "{a}/", "orders/"])
+@pytest.mark.parametrize("prefix", ["/bob's/", "/ou=a,dc=b/", "{a}/", "orders/"])
 def test_unusual_prefix_is_accepted(prefix: str) -> None:
     assert users.parse_prefix_access([prefix], []).writable == (prefix,)
 

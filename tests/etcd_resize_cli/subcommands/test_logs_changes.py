@@ -159,7 +159,7 @@ def test_identity_is_looked_up_beside_the_first_calls() -> None:
     rounds = list_round_trips(account, lambda: account.run("etcd-resize user remove orders"))
 
     assert {"get_caller_identity", "describe_stacks"} <= set(rounds[0])
-    assert events[0] == {"action": "remove-user", "user": "orders", "caller": ARN}
+    assert events[1] == {"action": "remove-user", "user": "orders", "caller": ARN}
 
 
 @pytest.mark.parametrize("hangs", [False, True])
@@ -179,7 +179,7 @@ def test_failed_lookup_of_the_identity_blocks_no_change(*, hangs: bool) -> None:
     has_exited.set()
 
     assert (terminal.exit_status, "GetCallerIdentity" in terminal.output) == (0, False)
-    assert events[0] == {"action": "remove-user", "user": "orders"}
+    assert events[1] == {"action": "remove-user", "user": "orders"}
 
 
 def test_renewal_keeps_the_exact_event_that_the_functions_expect() -> None:

@@ -8,6 +8,7 @@ import ssl
 import subprocess
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
 from http import HTTPStatus
@@ -184,6 +185,7 @@ def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster)
         "Unowned": ["/service/forgotten/", "/service/orders1/", "single"],
         "LockedOut": [],
         "AcceptsPrefixLists": True,
+        "AcceptsUserChanges": True,
     }
     assert_gateway_gives_only_permitted_keys(cluster, {"Accept": "application/json"})
     assert_gateway_gives_only_permitted_keys(cluster, {})
@@ -248,7 +250,7 @@ def assert_reader_can_get_and_watch_but_not_write(cluster: ManagedCluster) -> No
 
 
 def assert_open_watch_outlives_its_user(cluster: ManagedCluster) -> None:
-    """Remove the user ``orders``, and assert that its watch continues, as ``etcd-resize user remove`` says."""
+    """Remove the user ``orders``, and assert that its watch continues until its member restarts."""
     request = {"create_request": {"key": encode("/service/orders/leader")}}
 
     with closing(cluster.post_to_gateway("watch", request, cluster.log_in_to_gateway("orders"))) as watch:
@@ -257,6 +259,59 @@ def assert_open_watch_outlives_its_user(cluster: ManagedCluster) -> None:
 
         assert "OK" in cluster.run_etcdctl("put", "/service/orders/leader", "own", user="admin")
         assert encode("own") in watch.readline().decode()
+
+
+@pytest.mark.ci
+def test_change_interrupts_no_prefix_that_stays_and_a_restart_ends_the_other_watches(
+    cluster: ManagedCluster,
+) -> None:
+    cluster.run_maintenance(
+        "add-user-with-prefixes", user="app", password=PASSWORD, prefixes=["/a/b/", "/gone/"]
+    )
+    cluster.run_maintenance("add-user", user="admin", root="yes", password=PASSWORD)
+    cluster.run_maintenance("enable-auth")
+    login = cluster.log_in_to_gateway("app")
+
+    def open_watch(key: str) -> HTTPResponse:
+        return cluster.post_to_gateway("watch", {"create_request": {"key": encode(key)}}, login)
+
+    def change_prefixes() -> None:
+        for change in (
+            {"prefixes": ["/a/", "/gone/"]},
+            {"prefixes": ["/a/b/"], "read_prefixes": ["/a/"], "confirmed_losses": ["/a/", "/gone/"]},
+        ):
+            assert "Refused" not in cluster.run_maintenance("change-user", user="app", **change)
+
+    assert (
+        "changed meanwhile" in cluster.run_maintenance("change-user", user="app", prefixes=["/a/"])["Refused"]
+    )
+
+    with closing(open_watch("/a/b/key")) as kept, closing(open_watch("/gone/key")) as lost:
+        assert all(json.loads(watch.readline())["result"]["created"] for watch in (kept, lost))
+
+        with ThreadPoolExecutor() as pool:
+            changes = pool.submit(change_prefixes)
+            while not changes.done():
+                with cluster.post_to_gateway("kv/put", {"key": encode("/a/b/key")}, login) as response:
+                    # etcd asks for a retry if the permissions change while it handles a request.
+                    if response.status != HTTPStatus.OK:
+                        assert "revision of auth store is old" in response.read().decode()
+                        login = cluster.log_in_to_gateway("app")
+                        continue
+                assert json.loads(kept.readline())["result"]["events"]
+            changes.result()
+
+        assert cluster.run_maintenance("list-users")["Users"]["app"] == "/a/b/, /a/ (read-only)"
+        assert "OK" in cluster.run_etcdctl("put", "/gone/key", "leaked", user="admin")
+        assert encode("leaked") in lost.readline().decode()
+
+    cluster.members[0].kill()
+    cluster.members[0].start()
+    wait_until(cluster.is_healthy, "all members serve")
+
+    login = cluster.log_in_to_gateway("app")
+    with closing(open_watch("/gone/key")) as reopened:
+        assert "permission denied" in reopened.readline().decode()
 
 
 @pytest.mark.long

@@ -15,6 +15,7 @@ USER_ACTIONS = [
     "list-users",
     "add-user",
     "add-user-with-prefixes",
+    "change-user",
     "remove-user",
     "enable-auth",
     "disable-auth",

@@ -99,6 +99,15 @@ def test_new_revocation_restarts_all_members_again(world: SimulatedStack) -> Non
     assert finish_disconnection(world) == ALL_MEMBERS
 
 
+def test_change_of_a_user_restarts_all_members_again(world: SimulatedStack) -> None:
+    disconnect_until_second_restart(world)
+
+    reply = invoke_action(world, "disconnect", starts_over=True)
+
+    assert reply["StartedOver"]
+    assert pop_restarted_members(world) == ALL_MEMBERS
+
+
 def test_revocation_during_a_restart_restarts_that_member_again(world: SimulatedStack) -> None:
     world.call_after_change("restart etcd-3", lambda: revoke_new_client(world, "billing"))
     disconnect_until_second_restart(world)

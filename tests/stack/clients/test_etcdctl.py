@@ -296,7 +296,7 @@ def test_with_authentication_only_the_users_own_login_counts(
 ) -> None:
     playground, desk, started_at = world.playground, DocShell(world, tmp_path), time.time()
     password = parse_printed_password(desk.run_commands(["etcd-resize user add admin --root"]))
-    desk.run_commands(["etcd-resize user enable-auth --yes"])
+    desk.run_commands(["etcd-resize user enable-auth --yes --no-disconnect"])
     try:
         # The health check leaves a connection in the proxy function that is logged in as root.
         assert playground.invoke_function(STACK, "Watch/ClusterHealth")["state"] == "healthy"

@@ -120,7 +120,7 @@ class KubernetesStack:
         password = self._add_user("registry", "/services/")
         self.registry.restart(LEASES="continue", ETCD_USER="registry", ETCD_PASSWORD=password)
         with self.assert_nothing_lost("user enable-auth") as traffic:
-            self.desk.run_commands(["etcd-resize user enable-auth"], answers="etcd\n")
+            self.desk.run_commands(["etcd-resize user enable-auth --no-disconnect"], answers="etcd\n")
             compactions = self._compaction_count
             patroni.start()
             wait_until(lambda: self._compaction_count > compactions, "Kubernetes compacts")

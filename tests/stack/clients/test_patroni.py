@@ -77,7 +77,7 @@ class PatroniStack:
             printed = self.desk.run_commands([f"etcd-resize user add {scope} --prefix /service/{scope}/"])
             login = "".join(re.findall(r"^  (?:username|password): .*\n", printed, re.MULTILINE))
             node.write_configuration(replace(node.settings, etcd=node.settings.etcd + login))
-        printed = self.desk.run_commands(["etcd-resize user enable-auth"], answers="etcd\n")
+        printed = self.desk.run_commands(["etcd-resize user enable-auth --no-disconnect"], answers="etcd\n")
         assert "If Patroni uses this cluster, first upgrade it" in printed.partition("Type the name")[0]
 
     def take_snapshot(self) -> str:

@@ -33,25 +33,19 @@ def test_refused_user_requests_between_releases_fail_without_an_alarm(
     parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
     assert playground.deploy(world.stack, parameters, template=release.template).ok
     shell = DocShell(world, tmp_path)
-    add_reader = "etcd-resize user add reader --read-prefix /orders/ --certificate --secret readers/reader"
+    change = "etcd-resize user change orders --prefix /orders/ --read-prefix /flags/"
 
     with world.inject_fault("alarms"):
         shell.run_commands(["etcd-resize user add orders --prefix /orders/"])
-        assert "update the stack" in shell.run_commands([f"! {add_reader}"])
-        assert "reader " not in shell.run_commands(["etcd-resize user list", "etcd-resize client list"])
-        assert (
-            playground.client("secretsmanager").list_secrets(
-                Filters=[{"Key": "name", "Values": ["readers/"]}]
-            )["SecretList"]
-            == []
-        )
+        assert "update the stack" in shell.run_commands([f"! {change}"])
+        shell.run_commands(["etcd-resize user add old --prefix /old/", "etcd-resize user remove old"])
         assert list_firing_error_alarms(world) == []
 
         assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
-        shell.run_commands([add_reader])
+        shell.run_commands([change])
 
         released = f"{install_released_command(release, tmp_path / 'released')} --stack {world.stack} user"
-        assert "/orders/ (read-only)" in shell.run_commands([f"{released} list"])
+        assert "/flags/ (read-only)" in shell.run_commands([f"{released} list"])
         assert "the user orders exists" in shell.run_commands([f"! {released} add orders --prefix /other/"])
         assert "there is no user nobody" in shell.run_commands([f"! {released} remove nobody"])
         assert list_firing_error_alarms(world) == []

@@ -392,7 +392,7 @@ def test_advice_fixes_a_wrong_password_and_a_dead_member(night: OnCallSession) -
     secrets.create_secret(Name="night/resizer", SecretString="the old one")
     night.desk.run_commands(["etcd-resize deploy EtcdUser=resizer EtcdPasswordSecret=night/resizer"])
     admin = parse_printed_password(night.desk.run_commands(["etcd-resize user add admin --root"]))
-    night.desk.run_commands(["etcd-resize user enable-auth --yes"])
+    night.desk.run_commands(["etcd-resize user enable-auth --yes --no-disconnect"])
     secrets.put_secret_value(SecretId="night/resizer", SecretString="rotated")
     night.world.kill(2)
     assert night.follow_advice(answers=f"rotated\nrotated\n{admin}\n") == [

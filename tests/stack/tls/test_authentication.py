@@ -118,6 +118,7 @@ def test_database_users_are_isolated_and_survive_a_restore(
         "Enable authentication"
     ]
     (manage_users_commands,) = read_command_blocks("docs/guides/etcd-auth.md")["Manage users"]
+    (change_commands,) = read_command_blocks("docs/guides/etcd-auth.md")["Change a user's prefixes"]
     (size_by_prefix_commands,) = read_command_blocks("docs/guides/monitoring.md")["Database size by prefix"]
     world, begin = new_world(playground, "shared"), time.time()
     world.resize(1)
@@ -129,6 +130,8 @@ def test_database_users_are_isolated_and_survive_a_restore(
     assert "Authentication is not enabled yet" in desk.run_commands([listed])
     assert "no administrator" not in desk.run_commands([enable_auth_command], answers="shared\n")
     desk.run_commands([f"ETCDCTL_USER=admin:{admin} etcdctl snapshot save rescued.db"])
+    assert "only read /flags/" in desk.run_commands(change_commands)
+    desk.run_commands(["etcd-resize user change orders --prefix /service/orders/ --yes"])
     write = f"etcdctl --user orders:{password} put /service/orders/leader one"
     assert "OK" in desk.run_commands([write])
     assert "permission denied" in desk.run_commands([f"! {write.replace('/service/orders/', '/service/')}"])

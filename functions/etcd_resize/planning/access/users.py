@@ -38,6 +38,9 @@ RESERVED_PREFIX = "/etcd-resize/"
 """The prefix of the functions' own keys."""
 USER_NAME_PATTERN = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 KEY_PREFIX_PATTERN = re.compile(r"[!-~]*/")
+LIST_SEPARATOR_PATTERN = re.compile(r"(?<=/)[,;|]+|[,;|]+(?=/)|(?<=/):(?=/)")
+ALTERNATIVES_PATTERN = re.compile(r"([^{}]*)\{([^{}]*,[^{}]*)\}([^{}]*)")
+WILDCARD_PATTERN = re.compile(r"[*?]|\[.+\]|\{.*(,|\.\.).*\}")
 END_OF_KEYSPACE = b"\xff" * 32
 """A key that sorts after all real keys."""
 
@@ -52,6 +55,7 @@ class UserAccount:
     """The key ranges that the user's roles may write."""
     read_only_ranges: tuple[KeyRange, ...] = ()
     """The key ranges that the user's roles may only read, except where they overlap a writable range."""
+    has_write_only_range: bool = False
 
     @property
     def access_description(self) -> str:
@@ -70,21 +74,49 @@ class UserAccount:
 
 @dataclass(frozen=True)
 class PrefixAccess:
-    """The key prefixes that a new user may access. ``parse_prefix_access`` validates them."""
+    """The key prefixes that a user may access. ``parse_prefix_access`` validates them."""
 
     writable: tuple[str, ...]
     read_only: tuple[str, ...] = ()
 
+    @property
+    def prefixes(self) -> tuple[str, ...]:
+        """Return the prefixes of both kinds, under all of which the user can read."""
+        return (*self.writable, *self.read_only)
 
-def parse_prefix_access(writable: Sequence[str], read_only: Sequence[str]) -> PrefixAccess:
-    """Validate the prefixes of a new user, and drop the duplicates.
+    def subtract(self, other: PrefixAccess) -> PrefixAccess:
+        """Return the prefixes under which this access allows something that ``other`` does not."""
+        return PrefixAccess(
+            tuple(prefix for prefix in self.writable if not prefix.startswith(other.writable)),
+            tuple(prefix for prefix in self.read_only if not prefix.startswith(other.prefixes)),
+        )
+
+    def merge(self, other: PrefixAccess) -> PrefixAccess:
+        """Return the access that allows everything that this one or ``other`` allows."""
+        missing = other.subtract(self)
+        writable = (*self.writable, *missing.writable)
+        read_only = (*self.read_only, *missing.read_only)
+        return PrefixAccess(
+            writable, tuple(prefix for prefix in read_only if not prefix.startswith(writable))
+        )
+
+
+def parse_prefix_access(
+    writable: Sequence[str], read_only: Sequence[str], granted: Collection[str] = ()
+) -> PrefixAccess:
+    """Validate the prefixes of a user, and drop the duplicates. The ``granted`` prefixes may keep their spelling.
 
     Raise Refused if there is no prefix, if one is invalid, or if a read-only prefix would in fact be writable.
     """
     if not writable and not read_only:
         raise Refused("the user would have no permissions", "give it --prefix or --read-prefix")
-    for prefix in (*writable, *read_only):
-        _check_prefix_syntax(prefix)
+
+    for option, prefixes in (("--prefix", writable), ("--read-prefix", read_only)):
+        for prefix in prefixes:
+            if prefix not in granted:
+                _check_prefix_is_no_list(prefix, option)
+                _check_prefix_syntax(prefix)
+                _check_prefix_is_no_pattern(prefix, option)
 
     for read_prefix, prefix in product(read_only, writable):
         if read_prefix.startswith(prefix):
@@ -129,13 +161,15 @@ def _parse_account(
     """Build the account of a user from the permissions of its roles."""
     writable: list[KeyRange] = []
     read_only: list[KeyRange] = []
+    has_write_only_range = False
     for role in roles:
         for permission in permissions_by_role.get(role, ()):
             # Protobuf's JSON format omits the type READ, because that is the default.
             ranges = read_only if permission.get("permType", "READ") == "READ" else writable
             ranges.append(_parse_key_range(permission))
+            has_write_only_range |= permission.get("permType") == "WRITE"
 
-    return UserAccount(name, tuple(roles), tuple(writable), tuple(read_only))
+    return UserAccount(name, tuple(roles), tuple(writable), tuple(read_only), has_write_only_range)
 
 
 def _parse_key_range(permission: Mapping[str, str]) -> tuple[bytes, bytes]:
@@ -201,8 +235,8 @@ def plan_add_user(
     if name in reserved_names:
         raise Refused(f"the cluster itself uses the name {name}", "choose another one")
     if any(account.name == name for account in existing):
-        command = format_command("etcd-resize", "user", "remove", *protect_operand(name))
-        raise Refused(f"the user {name} exists", f"choose another name, or run {command} first")
+        change = f", or replace its prefixes with {format_change_command(name, access)}" if access else ""
+        raise Refused(f"the user {name} exists", f"choose another name{change}")
 
     add_call: AuthCall = ("UserAdd", {"name": name, "password": password})
     if access is None:
@@ -211,11 +245,7 @@ def plan_add_user(
     if name in roles:
         raise Refused(f"etcd has a role {name}, which other users may have", "choose another name")
 
-    functions_account = UserAccount("the functions", (), (_compute_prefix_range(RESERVED_PREFIX),))
-    accounts = [*existing, functions_account]
-    for prefix in access.writable:
-        _check_prefix_is_free(prefix, accounts)
-
+    other_users = _check_new_prefixes(access, existing)
     calls = [
         add_call,
         ("RoleAdd", {"name": name}),
@@ -223,7 +253,92 @@ def plan_add_user(
         *(_build_grant_call(name, "READ", prefix) for prefix in access.read_only),
         ("UserGrantRole", {"user": name, "role": name}),
     ]
-    return calls, _find_users_with_access([*access.writable, *access.read_only], accounts)
+    return calls, other_users
+
+
+def format_change_command(name: str, access: PrefixAccess) -> str:
+    """Format the command that gives a user exactly these prefixes."""
+    options = _format_prefix_options("--prefix", access.writable)
+    options += _format_prefix_options("--read-prefix", access.read_only)
+    words = [*options, *protect_operand(name)] if name.startswith("-") else [name, *options]
+    return format_command("etcd-resize", "user", "change", *words)
+
+
+def _check_new_prefixes(access: PrefixAccess, others: Collection[UserAccount]) -> list[str]:
+    """Raise Refused if a writable prefix is taken. Return the other users that can access keys under the prefixes."""
+    functions_account = UserAccount("the functions", (), (_compute_prefix_range(RESERVED_PREFIX),))
+    accounts = [*others, functions_account]
+    for prefix in access.writable:
+        _check_prefix_is_free(prefix, accounts)
+
+    return _find_users_with_access(access.prefixes, accounts)
+
+
+def get_changeable_access(
+    name: str, existing: Collection[UserAccount], reserved_names: Collection[str]
+) -> PrefixAccess:
+    """Return the prefixes of a user. Raise Refused unless it has only a role like those of ``plan_add_user``."""
+    account = next((account for account in existing if account.name == name), None)
+    if account is None:
+        raise Refused(f"there is no user {format_name(name)}", "run etcd-resize user list")
+
+    shown = format_name(name)
+    if name in reserved_names:
+        raise Refused(
+            f"the cluster itself uses the user {shown}, so it cannot be changed", "name another one"
+        )
+    if ROOT in account.roles:
+        raise Refused(
+            f"{shown} is an administrator, which has no prefixes", "add another user for the prefixes"
+        )
+
+    remedy = "change its permissions with etcdctl"
+    if sharers := [other.name for other in existing if other.name != name and name in other.roles]:
+        raise Refused(f"the role {shown} also belongs to {', '.join(map(format_name, sharers))}", remedy)
+
+    access = PrefixAccess(
+        _select_prefixes(account.writable_ranges), _select_prefixes(account.read_only_ranges)
+    )
+    has_only_prefixes = len(access.prefixes) == len(account.writable_ranges) + len(account.read_only_ranges)
+    if account.roles != (name,) or account.has_write_only_range or not has_only_prefixes:
+        raise Refused(f"the roles of {shown} are not as etcd-resize user add makes them", remedy)
+    return access
+
+
+def _select_prefixes(ranges: Iterable[KeyRange]) -> tuple[str, ...]:
+    """Return the prefix of each key range that covers exactly one valid prefix."""
+    starts = [start.decode(errors="replace") for start, end in ranges if end == _compute_prefix_end(start)]
+    return tuple(filter(KEY_PREFIX_PATTERN.fullmatch, starts))
+
+
+def plan_change_user(
+    name: str, old: PrefixAccess, new: PrefixAccess, existing: Collection[UserAccount]
+) -> tuple[list[AuthCall], list[str]]:
+    """Return the calls to etcd's Auth service that replace a user's prefixes, and the users that share the added ones.
+
+    The access that stays is never interrupted: the writable prefixes are granted first, and the revocations come last.
+    A grant replaces the permission for the same prefix. Raise Refused if an added prefix is taken.
+    """
+    others = [account for account in existing if account.name != name]
+    other_users = _check_new_prefixes(new.subtract(old), others)
+
+    calls = [
+        *(
+            _build_grant_call(name, "READWRITE", prefix)
+            for prefix in new.writable
+            if prefix not in old.writable
+        ),
+        *(_build_grant_call(name, "READ", prefix) for prefix in new.read_only if prefix not in old.read_only),
+        *(_build_revoke_call(name, prefix) for prefix in old.prefixes if prefix not in new.prefixes),
+    ]
+    return calls, other_users
+
+
+def _build_revoke_call(role: str, prefix: str) -> AuthCall:
+    """Build the call that revokes a role's permission for a prefix."""
+    start, end = _compute_prefix_range(prefix)
+    # Unlike those of a grant, these fields are text in the client library's protocol.
+    return "RoleRevokePermission", {"role": role, "key": start.decode(), "rangeEnd": end.decode()}
 
 
 def _build_grant_call(role: str, permission_type: str, prefix: str) -> AuthCall:
@@ -231,6 +346,41 @@ def _build_grant_call(role: str, permission_type: str, prefix: str) -> AuthCall:
     start, end = _compute_prefix_range(prefix)
     permission = {"permType": permission_type, "key": encode_key(start), "rangeEnd": encode_key(end)}
     return "RoleGrantPermission", {"name": role, "perm": permission}
+
+
+def _format_prefix_options(option: str, prefixes: Iterable[str]) -> list[str]:
+    """Return the words that pass each of the prefixes to an option of the command."""
+    words = []
+    for prefix in prefixes:
+        words += [f"{option}={prefix}"] if prefix.startswith("-") else [option, prefix]
+    return words
+
+
+def _check_prefix_is_no_list(prefix: str, option: str) -> None:
+    """Raise Refused if the value of an option looks like a list, which etcd would take literally."""
+    if alternatives := ALTERNATIVES_PATTERN.fullmatch(prefix):
+        head, choices, tail = alternatives.groups()
+        items = [f"{head}{choice}{tail}" for choice in choices.split(",")]
+    else:
+        items = LIST_SEPARATOR_PATTERN.split(prefix)
+
+    paths = [item.strip().removesuffix("/") + "/" for item in items if item.strip()]
+    if len(paths) > 1:
+        raise Refused(
+            f"the prefix {prefix!r} looks like a list, but would be a single prefix",
+            f"repeat the option, like {format_command(*_format_prefix_options(option, paths))}",
+        )
+
+
+def _check_prefix_is_no_pattern(prefix: str, option: str) -> None:
+    """Raise Refused if the value of an option has a wildcard, which etcd would take literally."""
+    if wildcard := WILDCARD_PATTERN.search(prefix):
+        parent = prefix[: wildcard.start()].rpartition("/")[0] or "/service/orders"
+        example = format_command(*_format_prefix_options(option, [f"{parent}/"]))
+        raise Refused(
+            f"the prefix {prefix!r} looks like a pattern, but etcd would take it literally",
+            f"give a plain path, which covers all keys under it, like {example}",
+        )
 
 
 def _check_prefix_syntax(prefix: str) -> None:

@@ -8,15 +8,18 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.planning.access.users import (
+    PrefixAccess,
     PrefixUsage,
     UserAccount,
     build_usage_rows,
     compute_usage_by_prefix,
     find_root_only_key_ranges,
+    get_changeable_access,
     get_prefix_and_remaining_range,
     parse_accounts,
     parse_prefix_access,
     plan_add_user,
+    plan_change_user,
     plan_remove_user,
     select_snapshots_to_measure_growth,
 )
@@ -43,7 +46,7 @@ def add_user(name: str, prefix: str, existing: list[UserAccount]) -> list[str]:
         (
             "orders",
             "/x/",
-            "the user orders exists: choose another name, or run etcd-resize user remove orders first",
+            "the user orders exists: choose another name, or replace its prefixes with etcd-resize user change orders",
         ),
         ("reader", "/x/", "etcd has a role reader"),
         ("etcd-member", "/x/", "the cluster itself uses the name etcd-member"),
@@ -84,6 +87,62 @@ def test_invalid_or_contradictory_prefixes_are_refused(
 ) -> None:
     with pytest.raises(Refused, match=reason):
         parse_prefix_access(writable, read_only)
+
+
+@pytest.mark.parametrize(
+    ("prefix", "spelling"),
+    [
+        ("/flags/,/config/", "--read-prefix /flags/ --read-prefix /config/"),
+        ("/flags/; /config", "--read-prefix /flags/ --read-prefix /config/"),
+        ("/flags,/config/", "--read-prefix /flags/ --read-prefix /config/"),
+        ("/service/{a,b}/", "--read-prefix /service/a/ --read-prefix /service/b/"),
+        ("/flags/*/", "--read-prefix /flags/"),
+        ("/service/db[12]/", "--read-prefix /service/"),
+    ],
+)
+def test_list_or_pattern_is_refused_unless_the_user_has_it(prefix: str, spelling: str) -> None:
+    with pytest.raises(Refused) as refused:
+        parse_prefix_access([], [prefix])
+
+    assert str(refused.value).endswith(f"like {spelling}")
+    assert parse_prefix_access([], [prefix], granted=[prefix]).read_only == (prefix,)
+
+
+def test_change_grants_before_it_downgrades_and_revokes() -> None:
+    old = PrefixAccess(("/a/", "/gone/", "/kept/"), ("/up/",))
+    new = PrefixAccess(("/a/b/", "/kept/", "/up/"), ("/a/",))
+
+    calls, _ = plan_change_user("app", old, new, [])
+
+    grants = [(fields["perm"]["permType"], b64decode(fields["perm"]["key"])) for _, fields in calls[:-1]]
+    assert grants == [("READWRITE", b"/a/b/"), ("READWRITE", b"/up/"), ("READ", b"/a/")]
+    assert calls[-1] == ("RoleRevokePermission", {"role": "app", "key": "/gone/", "rangeEnd": "/gone0"})
+
+
+def test_only_added_or_widened_prefixes_are_checked_against_other_users() -> None:
+    writer = PrefixAccess(("/",))
+    narrower_writer = PrefixAccess(("/service/",))
+    assert plan_change_user("app", writer, writer, EXISTING_USERS) == ([], [])
+    assert plan_change_user("app", writer, narrower_writer, EXISTING_USERS)[1] == []
+
+    with pytest.raises(Refused, match="contains keys of orders"):
+        plan_change_user("app", PrefixAccess((), ("/service/",)), narrower_writer, EXISTING_USERS)
+
+
+@pytest.mark.parametrize(
+    ("accounts", "reason"),
+    [
+        ([], "there is no user app"),
+        ([UserAccount("app", ("root",))], "is an administrator"),
+        ([UserAccount("app", ("app",)), UserAccount("more", ("app",))], "also belongs to more"),
+        ([UserAccount("app", ("app", "extra"))], "are not as"),
+        ([UserAccount("app", ("app",), ((b"/key", b"/key\0"),))], "are not as"),
+        ([UserAccount("app", ("app",), ((b"/a/", b"/a0"),), has_write_only_range=True)], "are not as"),
+    ],
+)
+def test_user_with_other_roles_cannot_be_changed(accounts: list[UserAccount], reason: str) -> None:
+    with pytest.raises(Refused, match=reason):
+        get_changeable_access("app", accounts, RESERVED_NAMES)
 
 
 def test_each_prefix_is_granted_once_with_its_own_permission() -> None:
