@@ -22,6 +22,10 @@ Parameters:
   ExistingSecurityGroupId:
     Type: AWS::EC2::SecurityGroup::Id
     Description: The security group of the existing members. This stack opens it to the new ones.
+  AutoCompactionRetention:
+    Type: String
+    MinLength: 1
+    Description: The period of history that the existing members keep, like 8h, or 0 if they keep all of it.
   VpcId:
     Type: AWS::EC2::VPC::Id
     Description: The VPC in which the members run.
@@ -85,7 +89,7 @@ Resources:
         ClientCidr: !Ref ClientCidr
         PermissionsBoundary: !Ref PermissionsBoundary
         Domain: !Sub '${AWS::StackName}.internal' # The default would contain the nested stack's name.
-        AutoCompactionRetention: 1h # Put the existing members' value here, or 0 if they keep the whole history.
+        AutoCompactionRetention: !Ref AutoCompactionRetention
         AlarmEmail: '' # Put the address for the alarms here, like on-call@example.com.
 
   Snapshots: # template.yaml uses this logical ID for a bucket, so CloudFormation refuses to update its stacks with this template.

@@ -21,6 +21,10 @@ Parameters:
   SubnetId:
     Type: AWS::EC2::Subnet::Id
     Description: A subnet that reaches the other members.
+  AutoCompactionRetention:
+    Type: String
+    MinLength: 1
+    Description: The value of AutoCompactionRetention in the cluster's stack, or 1h if that is empty.
   Tls:
     Type: String
     Default: 'on'
@@ -91,7 +95,7 @@ Resources:
       EtcdRelease: ''
       EtcdImage: ''
       AutoCompactionMode: periodic
-      AutoCompactionRetention: 1h # Put the other stack's value here.
+      AutoCompactionRetention: !Ref AutoCompactionRetention
       QuotaBackendBytes: 2147483648
       HeartbeatMilliseconds: 100
       ElectionMilliseconds: 1000

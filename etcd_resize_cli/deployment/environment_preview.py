@@ -11,6 +11,7 @@ from dataclasses import replace
 from etcd_resize.cloudformation.response import format_outdated_members
 from etcd_resize.cloudformation.stored_settings import parse_stored_settings
 from etcd_resize.errors import REPLACE_ALL_COMMAND, InvalidRequest
+from etcd_resize.model.etcd_options import DEFAULT_RETENTION
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.records import State
 from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER
@@ -50,6 +51,8 @@ def describe_kept_parameters(stack: Stack, listed: Collection[str]) -> Iterator[
     ignored = {*listed, *INTERNAL_PARAMETERS}
     if roles.is_generated_boundary(parameters.permissions_boundary, parameters.role_prefix):
         ignored.add(roles.BOUNDARY_PARAMETER)
+    if parameters.auto_compaction_retention == DEFAULT_RETENTION:
+        ignored.add("AutoCompactionRetention")
 
     kept = [
         f"{name} {HIDDEN_VALUE}"

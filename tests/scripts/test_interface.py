@@ -82,7 +82,7 @@ def test_each_subcommand_with_json_has_promised_fields() -> None:
         ("    AllowedValues: [periodic, revision]", "    AllowedValues: [periodic]", {
             "value template.yaml AutoCompactionMode=revision"}),
         ("    MaxValue: 16384", "    MaxValue: 1000", {"value template.yaml VolumeSize=16384"}),
-        ("    Default: 1h", "    Default: 2h", {"default template.yaml AutoCompactionRetention=1h"}),
+        ("    Default: periodic", "    Default: revision", {"default template.yaml AutoCompactionMode=periodic"}),
         ("    Type: Number\n    Default: 600", "    Type: String\n    Default: 600", {
             "parameter template.yaml TimeoutSeconds: Number"}),
         ("  SnapshotsBucket:\n", "  Bucket:\n", {"output template.yaml SnapshotsBucket"}),

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_resize.errors import ProblemKind
+from etcd_resize.model.etcd_options import DEFAULT_RETENTION
 from etcd_resize.planning.health.evidence import MIB, OPEN_FILES_REMEDY
 from etcd_resize.planning.health.load import (
     describe_largest_load,
@@ -65,7 +66,7 @@ def _suggest_fewer_writes(situation: Situation) -> str:
 
 def _suggest_shorter_retention(situation: Situation) -> str:
     """Return a clause about how to keep less history. It has a command only if that surely shortens the history."""
-    retention = situation.parameters.auto_compaction_retention
+    retention = situation.parameters.auto_compaction_retention or DEFAULT_RETENTION
     if situation.parameters.auto_compaction_mode == "periodic" and (retention == "0" or "h" in retention):
         command = format_actions([Replace(parameters=(SHORT_RETENTION,))], situation.options)
         return f"keep less history after the compaction with {command}"

@@ -31,6 +31,7 @@ from etcd_resize.model.etcd_options import (
     LAUNCH_SETTING_DEFAULTS,
     MIN_HEARTBEATS_PER_ELECTION,
     OPTIONAL_OPTION_DEFAULTS,
+    fill_default_retention,
 )
 from etcd_resize.model.formats.parsers import (
     Parser,
@@ -105,6 +106,7 @@ def _parse_values(parsers: Mapping[str, Parser], raw: Mapping[str, Any]) -> tupl
     """Parse a resource's properties, and return the valid values and the problems."""
     raw_values = {name: value for name, value in PROPERTY_DEFAULTS.items() if name in parsers}
     raw_values |= {key: value for key, value in raw.items() if key not in _SERVICE_PROPERTIES}
+    raw_values = fill_default_retention(raw_values)
 
     problems = []
     if missing := [name for name in parsers if name not in raw_values]:

@@ -9,6 +9,7 @@ from typing import Any
 
 from etcd_resize.cloudformation.properties import SETTINGS_RESOURCE_TYPE, Settings
 from etcd_resize.cloudformation.schemas import PROPERTY_DEFAULTS, RESOURCE_SCHEMAS, parse_properties
+from etcd_resize.model.etcd_options import fill_default_retention
 from etcd_resize.model.records import StoredSettings
 
 _ALWAYS_STORED_PROPERTIES = frozenset(
@@ -64,10 +65,10 @@ def omit_default_properties(raw: Mapping[str, Any]) -> tuple[tuple[str, Any], ..
     """Prepare a resource's properties for storage by omitting the newer properties that have their default values.
 
     The result is sorted by name. After a failed upgrade, the previous release reads the stored properties, and
-    rejects any that it does not know.
+    rejects any that it does not know. An empty retention is stored as its default, so that both have the same digest.
     """
     omitted = [pair for pair in PROPERTY_DEFAULTS.items() if pair[0] not in _ALWAYS_STORED_PROPERTIES]
-    return tuple(sorted(pair for pair in raw.items() if pair not in omitted))
+    return tuple(sorted(pair for pair in fill_default_retention(raw).items() if pair not in omitted))
 
 
 def parse_stored_settings(raw: Mapping[str, str], documents: Iterable[tuple[str, str]] = ()) -> Settings:

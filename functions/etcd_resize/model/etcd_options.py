@@ -20,7 +20,9 @@ property is therefore not stored while it has its default. Tell users to upgrade
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from etcd_resize.model.formats.parsers import (
     Parser,
@@ -43,6 +45,20 @@ MIN_HEARTBEATS_PER_ELECTION = 5
 """The shortest election timeout with which etcd starts, in heartbeat intervals."""
 MAX_ELECTION_TIMEOUT_MS = 50_000
 """The longest election timeout with which etcd starts (https://etcd.io/docs/v3.5/tuning/)."""
+DEFAULT_RETENTION = "1h"
+"""The value that an empty AutoCompactionRetention stands for. Only a first join refuses an empty one."""
+
+
+def is_retention_empty(properties: Mapping[str, object]) -> bool:
+    """Return whether these properties or parameters have an AutoCompactionRetention without a value."""
+    return "AutoCompactionRetention" in properties and not str(properties["AutoCompactionRetention"]).strip()
+
+
+def fill_default_retention(properties: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of these properties or parameters in which an empty AutoCompactionRetention has its default."""
+    if is_retention_empty(properties):
+        return {**properties, "AutoCompactionRetention": DEFAULT_RETENTION}
+    return dict(properties)
 
 
 @dataclass(frozen=True)

@@ -38,8 +38,8 @@ def check_two_stacks_join_and_leave_concurrently(world: FaultWorld, _: ResponseM
     for stack in joining:
         stack.seeds = (seed,)
     _run_concurrently(
-        lambda: joining[0].deploy(1, Tls="off", ExistingEndpoints=seed),
-        lambda: joining[1].deploy(1, Tls="off", ExistingEndpoints=seed),
+        lambda: joining[0].deploy(1, Tls="off", ExistingEndpoints=seed, AutoCompactionRetention="1h"),
+        lambda: joining[1].deploy(1, Tls="off", ExistingEndpoints=seed, AutoCompactionRetention="1h"),
     )
     for stack in joining:
         world.expect(

@@ -108,7 +108,11 @@ def test_advice_of_delete_keeps_the_quorum_beside_a_member_that_is_down(
 ) -> None:
     """The user calls a migration off, and skips each step that may be skipped."""
     world = new_world(playground, f"leaves-{case}")
-    parameters = {"Tls": "off", "ExistingEndpoints": ",".join(three.endpoints)}
+    parameters = {
+        "Tls": "off",
+        "ExistingEndpoints": ",".join(three.endpoints),
+        "AutoCompactionRetention": "0",
+    }
     if case == "older":
         release = build_release(LATEST_RELEASE, playground, tmp_path)
         parameters |= {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}

@@ -243,7 +243,7 @@ def test_members_of_another_stack_are_not_adopted(
     ]
     first, second = new_world(playground, "giver"), new_world(playground, "taker")
     first.resize(1, Tls="off")
-    second.resize(2, Tls="off", ExistingEndpoints=first.endpoints[0])
+    second.resize(2, Tls="off", ExistingEndpoints=first.endpoints[0], AutoCompactionRetention="1h")
     shell = DocShell(second, tmp_path / "shell")
     first.kill(1)  # Without its agent, only EC2 can tell whose member this is.
     assert "another stack manages giver-1" in shell.run_commands([f"! {adopt_command} --yes --force"])

@@ -388,13 +388,16 @@ def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
         assert (world.status, (playground.describe_stack(stack_name) or {}).get("RoleARN")) == (status, role)
         assert (world.fingerprint_machines(), world.describe_members_by_id()) == (machines, members)
         assert read_test_keys(world) == {b"kept"}
+        assert playground.get_outputs(stack_name)["Outdated"] == "none"
         assert collect_health_metrics(world) == metrics
         assert [name for name in list_fired_alarms(world, address) if "FailedResizeAlarm" not in name] == []
 
     with world.inject_fault("alarms"):
         if has_role:
             shell.run_commands([f"etcd-resize role --stack {stack_name}"])
-        update = "etcd-resize deploy --yes" if has_role else "sam deploy --no-confirm-changeset"
+        # Terraform and a parent stack reset a parameter that they omit to its default, whereas sam keeps the value.
+        reset = "--parameter-overrides 'AutoCompactionRetention=\"\"'"
+        update = "etcd-resize deploy --yes" if has_role else f"sam deploy --no-confirm-changeset {reset}"
 
         with world.inject_fault("lose", "Update Custom::EtcdCluster"):
             shell.run_commands([f"! {update}"])
@@ -402,11 +405,13 @@ def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
 
         shell.run_commands([update])
         assert_cluster_is_untouched("UPDATE_COMPLETE")
+        assert playground.get_stack_parameters(stack_name)["AutoCompactionRetention"] == (
+            "1h" if has_role else ""
+        )
 
     status = " ".join(shell.run_commands(["etcd-resize status || true"]).split())
     assert ("an older certificate that orders may still use expires in 10 days" in status) == world.tls
     assert "an older release has made" not in status
-    assert playground.get_outputs(stack_name)["Outdated"] == "none"
 
 
 def exercise_command(shell: DocShell, world: World) -> None:

@@ -132,7 +132,9 @@ def test_invalid_parameters_are_refused_before_an_instance_is_created(
         }
         for number, (endpoints, message) in enumerate(invalid.items()):
             world = new_world(playground, f"mixed-{number}")
-            refused = world.deploy(1, Tls="off", ExistingEndpoints=endpoints, TimeoutSeconds="5")
+            refused = world.deploy(
+                1, Tls="off", ExistingEndpoints=endpoints, AutoCompactionRetention="0", TimeoutSeconds="5"
+            )
             assert refused.reason.startswith(message)
             assert (world.machines, world.event_summaries[0]) == ([], "Create Settings")
         assert (

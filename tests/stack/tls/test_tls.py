@@ -137,7 +137,11 @@ def test_stack_joins_an_existing_tls_cluster_with_that_clusters_ca(
             seed = build_client_url(address, tls=True)
             invalid = new_world(playground, "guest")
             refused = invalid.deploy(
-                1, ExistingTlsBucketKey=f"{bucket}/wrong.json", TimeoutSeconds="5", ExistingEndpoints=seed
+                1,
+                ExistingTlsBucketKey=f"{bucket}/wrong.json",
+                TimeoutSeconds="5",
+                ExistingEndpoints=seed,
+                AutoCompactionRetention="0",
             )
             assert refused.status == "ROLLBACK_COMPLETE"
             assert "ExistingTlsBucketKey does not verify the client URL" in refused.reason

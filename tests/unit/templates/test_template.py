@@ -28,7 +28,7 @@ from etcd_resize.maintenance.report.metrics import (
 )
 from etcd_resize.maintenance.report.results import Observations
 from etcd_resize.maintenance.report.verdict import build_report
-from etcd_resize.model.etcd_options import STACK_MANAGED_VARIABLES
+from etcd_resize.model.etcd_options import STACK_MANAGED_VARIABLES, fill_default_retention
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.probes.endpoints import VoterCheck
 from etcd_resize.model.records import State
@@ -542,9 +542,10 @@ def test_the_custom_resources_have_exactly_the_properties_that_are_validated() -
 
 def test_function_accepts_defaults_and_bounds_of_etcd_parameters() -> None:
     bounds = {name: TEMPLATE["Parameters"][name] for name in STACK_MANAGED_VARIABLES}
-    assert {
-        STACK_MANAGED_VARIABLES[name]: str(parameter["Default"]) for name, parameter in bounds.items()
-    } == dict(DEFAULT_TUNING_VARIABLES)
+    defaults = fill_default_retention({name: str(parameter["Default"]) for name, parameter in bounds.items()})
+    assert {STACK_MANAGED_VARIABLES[name]: value for name, value in defaults.items()} == dict(
+        DEFAULT_TUNING_VARIABLES
+    )
     heartbeat, election = bounds["HeartbeatMilliseconds"], bounds["ElectionMilliseconds"]
     for least in ("MinValue", "MaxValue"):
         values = {
@@ -554,8 +555,8 @@ def test_function_accepts_defaults_and_bounds_of_etcd_parameters() -> None:
         }
         parse_request(build_event("Create", SETTINGS_RESOURCE_TYPE, events.SETTINGS | values))
     pattern = bounds["AutoCompactionRetention"]["AllowedPattern"]
-    assert all(re.fullmatch(pattern, value) for value in ("0", "1h", "30m", "10000"))
-    assert not any(re.fullmatch(pattern, value) for value in ("", "1d", "1.5h", "-1", "01h"))
+    assert all(re.fullmatch(pattern, value) for value in ("", "0", "1h", "30m", "10000"))
+    assert not any(re.fullmatch(pattern, value) for value in ("1d", "1.5h", "-1", "01h"))
 
 
 def test_function_times_out_before_cloudformation_does() -> None:

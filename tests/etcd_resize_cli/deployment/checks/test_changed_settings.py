@@ -111,7 +111,9 @@ def test_unreadable_template_blocks_nothing() -> None:
 
 @pytest.mark.parametrize("release", list_releases(since=PREVIOUS_RELEASE))
 def test_released_functions_refuse_what_the_command_refuses(release: str, tmp_path: Path) -> None:
-    defaults = evaluate_settings_properties(release_files.load_template(), "etcd", {})
+    defaults = evaluate_settings_properties(
+        release_files.load_template(), "etcd", {"AutoCompactionRetention": "1h"}
+    )
     values = [
         "",
         "0",

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize_cli.deployment.messages.existing_cluster import describe_join
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
+from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.account.fake_account import FakeAccount
 
 NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain": "off", "Tls": "off"}
@@ -62,8 +64,9 @@ def test_samconfig_can_name_the_cluster_and_the_default_retention(account: FakeA
     assert deploy(account, "--config-env default")["AutoCompactionRetention"] == "1h"
 
 
-def test_default_retention_of_a_failed_join_is_no_choice(account: FakeAccount) -> None:
-    parameters = get_parameter_defaults() | JOIN
+@pytest.mark.parametrize("retention", ["", "1h"])
+def test_default_retention_of_a_failed_join_is_no_choice(account: FakeAccount, retention: str) -> None:
+    parameters = get_parameter_defaults() | JOIN | {"AutoCompactionRetention": retention}
     account.cloudformation.add_stack(status="ROLLBACK_COMPLETE", parameters=parameters)
 
     assert REFUSAL in account.run("etcd-resize deploy --yes").error
@@ -82,3 +85,8 @@ def test_existing_stack_needs_no_retention(account: FakeAccount, before: dict[st
     account.cloudformation.add_stack(parameters=get_parameter_defaults() | before)
 
     assert deploy(account, JOIN_WORDS)["AutoCompactionRetention"] is None
+
+
+def test_warning_of_a_joined_stack_names_the_period_of_an_empty_retention() -> None:
+    warning, _ = describe_join(StackParameters(get_parameter_defaults() | JOIN))
+    assert " AutoCompactionRetention=1h " in warning

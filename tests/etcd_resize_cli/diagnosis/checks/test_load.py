@@ -22,7 +22,7 @@ from tests.support.fakes.stacks.failure_scenarios import (
 )
 
 MIB, QUOTA_BYTES = 1024**2, 2 * 1024**3
-PARAMETERS = {"InstanceType": "t4g.small", "AutoCompactionMode": "periodic", "AutoCompactionRetention": "1h"}
+PARAMETERS = {"InstanceType": "t4g.small", "AutoCompactionMode": "periodic", "AutoCompactionRetention": ""}
 PAUSED = CpuSample(wait_percent=83, pause_milliseconds=500)
 
 
