@@ -10,13 +10,11 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.model.change_record import (
     CHANGE_LOG_MARKER,
-    FIRST_RELEASE_WITH_CHANGE_LOG,
     LOGGING_FUNCTIONS,
     ChangeRecord,
     parse_change_record,
 )
 from etcd_resize.model.formats.text import format_name
-from etcd_resize_cli.cloud.cloudformation.releases import is_earlier_release
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.function_logs import LOG_PREFIX_PATTERN, fetch_log_events
 from etcd_resize_cli.cloud.session import denials
@@ -39,16 +37,8 @@ class _LoggedChange(NamedTuple):
 def print_changes(account: Account, stack: Stack, hours: float) -> None:
     """Print the changes of the last ``hours``, oldest first.
 
-    Raise CommandError if the stack's release logs none. If a log cannot be read, print the changes in the others first.
+    If a log cannot be read, print the changes in the others, and then raise CommandError.
     """
-    if is_earlier_release(stack.release, FIRST_RELEASE_WITH_CHANGE_LOG):
-        raise CommandError(
-            f"the functions of release {stack.release} do not log their changes. To log them from now on, update the"
-            " stack with etcd-resize deploy",
-            "outdated",
-            "etcd-resize deploy",
-        )
-
     changes, errors = _fetch_changes(account, stack, max(time.time() - hours * 3600, 0))
     if changes:
         rows = [_format_row(change, stack) for change in changes]
@@ -60,10 +50,6 @@ def print_changes(account: Account, stack: Stack, hours: float) -> None:
     if retention_days.isdecimal() and (kept_hours := int(retention_days) * HOURS_PER_DAY) < hours:
         print_to_stderr(
             f"Older changes are missing, because LogRetentionDays keeps the logs for {_format_period(kept_hours)}."
-        )
-    if not stack.release:
-        print_to_stderr(
-            f"The stack's release is unknown. Releases before {FIRST_RELEASE_WITH_CHANGE_LOG} log no changes."
         )
 
     if errors:

@@ -16,7 +16,6 @@ from etcd_resize.model.formats.serialization import from_dict, to_json
 
 CHANGE_LOG_MARKER = "etcd_resize_change"
 """The word with which the message of a ``ChangeRecord`` begins, and by which CloudWatch filters the lines."""
-FIRST_RELEASE_WITH_CHANGE_LOG = "0.21.0"
 LOGGING_FUNCTIONS = {"provider": "resize", "maintenance": "upkeep", "health": "health"}
 """The functions that log their changes. Each maps its entry point to the suffix of its physical name."""
 CALLER_KEY = "caller"

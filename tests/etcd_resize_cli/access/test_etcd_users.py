@@ -146,17 +146,16 @@ def test_secret_that_may_have_the_password_of_a_restored_user_is_not_to_be_empti
 class UserFunction:
     """A maintenance function that knows only the names of the users."""
 
-    def __init__(self, account: FakeAccount, *, accepts_prefix_lists: bool = True) -> None:
+    def __init__(self, account: FakeAccount) -> None:
         self.names = set[str]()
         self.changes: list[dict[str, Any]] = []
         self.refusal = ""
-        self._features = {"AcceptsPrefixLists": True} if accepts_prefix_lists else {}
         account.lambda_.functions["etcd-etcd-upkeep"] = self._invoke
 
     def _invoke(self, event: dict[str, Any]) -> dict[str, Any]:
         if event["action"] == "list-users":
             users = dict.fromkeys(self.names, "/a/")
-            return {"Authentication": "disabled", "Users": users, "Unowned": [], **self._features}
+            return {"Authentication": "disabled", "Users": users, "Unowned": []}
         if self.refusal:
             return {"Refused": self.refusal}
 
@@ -171,7 +170,7 @@ class UserFunction:
     [
         ("--prefix /a/ --prefix /b/", {"prefixes": ["/a/", "/b/"]}, "can read and write /a/, /b/."),
         ("--read-prefix /a/ --read-prefix /b/", {"read_prefixes": ["/a/", "/b/"]}, "can only read /a/, /b/."),
-        ("--prefix /a/ --prefix /a/", {"prefix": "/a/"}, "can read and write /a/."),
+        ("--prefix /a/ --prefix /a/", {"prefixes": ["/a/"]}, "can read and write /a/."),
         (
             "--read-prefix /a/ --prefix /a/b/",
             {"prefixes": ["/a/b/"], "read_prefixes": ["/a/"]},
@@ -194,8 +193,6 @@ def test_user_gets_all_prefixes(
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        ("--prefix /a/ --prefix /b/", "update the stack"),
-        ("--read-prefix /a/", "update the stack"),
         ("--prefix /a/ --read-prefix /a/b/", "cannot be read-only"),
         ("--prefix ''", "the prefix is empty"),
     ],
@@ -203,7 +200,7 @@ def test_user_gets_all_prefixes(
 def test_prefixes_that_cannot_be_granted_are_refused_before_anything_is_created(
     account: FakeAccount, manager: SecretsManagerService, options: str, reason: str, store: str
 ) -> None:
-    function = UserFunction(account, accepts_prefix_lists=False)
+    function = UserFunction(account)
 
     terminal = account.run(f"etcd-resize user add orders {options} {store}")
 

@@ -12,13 +12,12 @@ from etcd_resize.model.certificates.certificate_operations import RenewStackCert
 from etcd_resize.model.change_record import ChangeRecord, format_change_record
 from etcd_resize_cli.cloud.cloudformation.stacks import get_project_stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
-from etcd_resize_cli.diagnosis.output.change_list import print_changes
-from etcd_resize_cli.errors import CommandError
 from tests.support.account.clusters import add_cluster, create_account
 from tests.support.account.damaged_cluster import DamagedCluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.round_trips import list_round_trips
 from tests.support.account.services import Document, build_error
+from tests.support.account.stack_kinds import create_released_stack
 from tests.support.fakes.recovery.recovery_steps import create_stack, get_instance
 
 ARN = "arn:aws:iam::123456789012:user/ana"
@@ -119,12 +118,10 @@ def test_short_retention_is_named() -> None:
     assert "keeps the logs" not in account.run(f"{COMMAND} --hours 168").output
 
 
-def test_stack_of_the_previous_release_is_not_reported_as_unchanged() -> None:
-    connection = create_account("etcd").connect()
-    stack = replace(get_project_stack(connection, "etcd"), release="0.20.0")
+def test_stack_whose_release_logs_no_changes_is_not_reported_as_unchanged() -> None:
+    terminal = create_released_stack("0.20.0").account.run(COMMAND)
 
-    with pytest.raises(CommandError, match="do not log their changes"):
-        print_changes(connection, stack, 1)
+    assert "is older than release" in terminal.error
 
 
 @pytest.mark.parametrize("options", ["etcd-2", "provider", "--saved", "--hours 0", "--hours nan"])

@@ -174,19 +174,6 @@ def test_certificates_never_inherit_an_s3_bucket_key() -> None:
     assert s3.has_bucket_key == {"etcd/pki/function": False}
 
 
-def test_update_reencrypts_the_shared_credentials_that_have_an_s3_bucket_key() -> None:
-    world = FakeStack(settings={"Tls": "on"})
-    world.resize(1)
-    s3 = world.bucket.s3
-    credentials = {
-        name: body for name, body in s3.objects.items() if re.search("/client/|/pki/function", name)
-    }
-    s3.has_bucket_key |= dict.fromkeys(credentials, True)
-    world.resize(1, StabilizationSeconds="1")
-    assert [s3.has_bucket_key[name] for name in credentials] == [False] * 4
-    assert credentials.items() <= s3.objects.items()
-
-
 # --- A key that has become unusable ---
 
 

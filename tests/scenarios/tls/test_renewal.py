@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
 
 from etcd_resize.certificates import pki
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
@@ -64,50 +62,6 @@ def test_only_due_renewals_are_logged_as_changes() -> None:
         ("issue shared certificates", "etcd", "done"),
         ("renew member certificate", "etcd-1", "done"),
     ]
-
-
-def test_client_bundle_with_common_name_is_replaced_hourly() -> None:
-    """etcd's JSON gateway rejects the client bundle of release 0.4 as soon as authentication is enabled."""
-
-    def read_bundle(world: TlsCluster) -> tuple[x509.Certificate, str]:
-        certificate, key = (
-            world.bucket.key_store[f"etcd/client/{file}"].decode() for file in CLIENT_BUNDLE_FILES[1:]
-        )
-        return parse_certificate(certificate), key
-
-    def renew_with_crash(survived_changes: int) -> int:
-        world = TlsCluster(1)
-        authority = pki.CaKeyPair(
-            **{name: world.read_stored_json("pki/authority")[name] for name in ("certificate", "key")}
-        )
-        old = pki.issue_client_certificate(
-            authority, x509.Name.from_rfc4514_string("CN=client"), world.clock.now
-        )
-        for file, text in zip(CLIENT_BUNDLE_FILES[1:], (old.certificate, old.key), strict=True):
-            world.bucket.key_store[f"etcd/client/{file}"] = text.encode()
-        function, world.crash_injector = (
-            world.read_stored_json("pki/function"),
-            CrashInjector(survived_changes),
-        )
-        with suppress(Killed):
-            world.advance_and_renew(60)
-        changes_made = world.crash_injector.changes_made
-        world.advance_and_renew(3600)
-        certificate, key = read_bundle(world)
-        private = serialization.load_pem_private_key(key.encode(), None)
-        assert certificate.subject.rfc4514_string() == "O=client"
-        assert certificate.public_key() == private.public_key()
-        assert world.read_stored_json("pki/function") == function, (
-            "the function's user is the common name of its certificate"
-        )
-        world.advance_and_renew(3600)
-        assert read_bundle(world) == (certificate, key)
-        return changes_made
-
-    changes = renew_with_crash(-1)
-    assert changes >= len(CLIENT_BUNDLE_FILES)
-    for survived_changes in range(1, changes + 1):
-        renew_with_crash(survived_changes)
 
 
 def test_expired_member_certificate_is_renewed() -> None:

@@ -55,11 +55,7 @@ class FakeS3:
         if key not in self.objects:
             raise _build_error("NoSuchKey", "GetObject")
         self.use_key(self.object_keys.get(key, ""), "GetObject")
-        return {
-            "Body": io.BytesIO(self.objects[key]),
-            "ETag": self.compute_etag(key),
-            "BucketKeyEnabled": self.has_bucket_key.get(key, False),
-        }
+        return {"Body": io.BytesIO(self.objects[key]), "ETag": self.compute_etag(key)}
 
     def put_object(self, **request: Any) -> dict[str, str]:
         if hook := self.before_next_write:

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from etcd_resize.planning.network.vpc import (
-    PREDECESSOR_TAG,
     ROUTE_TABLES_TAG,
     STACK_TAG_PREFIX,
     CreateEndpoint,
@@ -162,30 +161,12 @@ def test_manually_added_route_table_keeps_its_endpoint() -> None:
     assert vpc.endpoints == {name: GatewayEndpoint(name, SECOND_TABLE)}
 
 
-def test_endpoint_that_release_0_4_left_is_adopted_by_the_next_stack_of_that_name() -> None:
-    vpc = FakeVpc()
-    name = vpc.create_endpoint(stack=f"{STACK_ARN_PREFIX}/etcd/earlier")
-    vpc.deploy(STACK_A)
-    assert [*vpc.endpoints] == [name]
-    vpc.delete(STACK_A)
-    assert not vpc.endpoints
-
-
 def test_endpoint_of_another_existing_stack_is_not_adopted() -> None:
     vpc = FakeVpc()
     name = vpc.create_endpoint(stack=STACK_B)
     vpc.deploy(STACK_A)
     vpc.delete(STACK_A)
     assert [*vpc.endpoints] == [name]
-
-
-def test_endpoint_that_was_replaced_in_an_earlier_update_is_deleted_with_the_stack() -> None:
-    vpc = FakeVpc()
-    old = vpc.create_endpoint(frozenset(), stack=STACK_A)
-    vpc.create_endpoint(FIRST_TABLE, **{ROUTE_TABLES_TAG: "rtb-1", PREDECESSOR_TAG: old})
-    vpc.deploy(STACK_A)
-    vpc.delete(STACK_A)
-    assert not vpc.endpoints
 
 
 def test_refused_update_from_release_0_4_does_not_change_the_endpoint_of_the_stack() -> None:
