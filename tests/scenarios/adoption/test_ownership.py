@@ -88,7 +88,7 @@ def test_stack_that_release_0_8_has_disowned_is_updated_with_a_warning() -> None
     world = AdoptingStack()
     world.adopt()
     store_properties(world, ExistingEndpoints=OLD_URL)
-    warnings = world.send_settings_event(Release="0.22.0")["Warnings"]
+    warnings = world.send_settings_event(Release="99.0.0")["Warnings"]
     assert warnings.endswith("Run: etcd-resize deploy ExistingEndpoints= --stack etcd")
     assert world.send_settings_event(ExistingEndpoints="")["Warnings"] == "none"
 

@@ -80,7 +80,7 @@ def test_each_new_document_is_refused_but_not_the_rollback_to_one_with_the_same_
 @pytest.mark.parametrize(
     "changes",
     [
-        {"Release": "0.22.0"},
+        {"Release": "99.0.0"},
         {"ClusterSize": "3"},
         {"BaseUserData": base64.b64encode(gzip.compress(DOCUMENT, mtime=0)).decode()},
         {"BaseUserData": DOCUMENT_URI},

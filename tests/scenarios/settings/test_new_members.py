@@ -76,7 +76,7 @@ def test_value_that_release_0_8_has_deployed_warns_and_is_not_refused(
     store_properties(world, **values)
     stored = world.bucket.kept_settings[events.STATE_PREFIX]
     world.bucket.kept_settings[events.STATE_PREFIX] = replace(stored, image_name="")
-    warnings = world.send_settings_event(Release="0.22.0")["Warnings"]
+    warnings = world.send_settings_event(Release="99.0.0")["Warnings"]
     assert warnings.startswith("a new member could not join, because ")
     assert warnings.endswith(f". Run: etcd-resize {command} --stack etcd")
     assert [warning["command"] for warning in report_warnings(world)] == [f"etcd-resize {command}"]
