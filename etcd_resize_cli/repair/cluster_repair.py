@@ -338,7 +338,10 @@ def _remove_member_and_disarm_corrupt_alarm(
         return False
 
     if view.find_alarms(CORRUPT_ALARM) and not poll_until(try_disarm_corrupt_alarm, ELECTION_TIMEOUT_SECONDS):
-        raise CommandError("the alarm CORRUPT is still on: run etcd-resize repair again")
+        raise CommandError(
+            "the alarm CORRUPT is still on, because the remaining members have not accepted the request to disarm it."
+            " Run etcd-resize status"
+        )
 
 
 def _remove_member(

@@ -11,6 +11,7 @@ from etcd_resize_cli.cloud.functions.invocations import fetch_health_report, req
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.confirmation.prompt import Prompt
+from etcd_resize_cli.diagnosis.actions import COMPACT, DEFRAGMENT
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.diagnosis.output.next_step import fetch_advice
 from etcd_resize_cli.errors import CommandError
@@ -61,6 +62,7 @@ def run(account: Account, name: str, arguments: argparse.Namespace) -> int:
             account,
             name,
             read_global_options(arguments).format_target(),
+            attempted=(COMPACT if arguments.compact else DEFRAGMENT).words,
             default_step="Next: etcd-resize status",
         )
         print_to_stderr(f"\n{advice}")

@@ -22,9 +22,7 @@ class _LiteralStatus(Status):
 
     def update(self, status: RenderableType | None = None, **options: Any) -> None:
         if isinstance(status, str):
-            text = escape_output(status)
-            if self.console.is_interactive and not self.console.quiet:  # Otherwise, no spinner is shown.
-                text = finish_text(text, None, stderr=self.console.stderr)
+            text = finish_text(escape_output(status), None, stderr=self.console.stderr)
             # rich would cut a long text off at the edge of the terminal.
             status = Text(wrap_text(text, self.console.width - SPINNER_COLUMNS))
         super().update(status, **options)
@@ -35,8 +33,7 @@ class _LiteralConsole(Console):
 
     def render_str(self, text: str, **options: Any) -> Text:
         text = escape_output(text)  # The console never prints verbatim output.
-        if not self.quiet:
-            text = finish_text(text, get_terminal_width(self.file), stderr=self.stderr)
+        text = finish_text(text, get_terminal_width(self.file), stderr=self.stderr)
         return super().render_str(text, **options)
 
     def status(self, status: RenderableType, **options: Any) -> Status:

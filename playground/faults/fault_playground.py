@@ -42,7 +42,7 @@ class FaultPlayground(Playground):
         The routes are removed only if this process runs as root and the ``ip`` command is installed.
         """
         super().start()
-        # Each run uses the same stack names, and the command does not repeat advice that it remembers as failed.
+        # Each run uses the same stack names, and the command keeps files for them, such as certificates.
         shutil.rmtree(self.directory / "etcd-resize", ignore_errors=True)
         if os.geteuid() == 0 and shutil.which("ip"):
             route_filter = ("table", "local", "type", "blackhole", "root", f"{self.network}.0.0/16")

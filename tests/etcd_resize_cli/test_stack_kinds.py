@@ -19,7 +19,6 @@ from etcd_resize_cli.cloud.resource_inventory import StackResource
 from etcd_resize_cli.diagnosis.remedies.aws_errors import AWS_ERROR_ADVICE
 from etcd_resize_cli.repair.stack.missing_resources import recreate_resources, remove_resources_from_template
 from etcd_resize_cli.subcommands.catalog import SUBCOMMANDS
-from etcd_resize_cli.subcommands.unavailable_advice import MARK
 from etcd_resize_cli.terminal.console import create_console
 from scripts.history import LATEST_RELEASE, list_releases
 from tests.support.account import stack_kinds
@@ -230,7 +229,7 @@ def test_each_subcommand_treats_a_stack_of_the_latest_release_like_a_current_one
     terminal = run(stack_kinds.create_released_stack(LATEST_RELEASE).account, line)
 
     assert terminal.exit_status == expected, terminal.output
-    assert not re.search(rf"of your own|is older than release|{re.escape(MARK)}", terminal.output)
+    assert not re.search(r"of your own|is older than release", terminal.output)
 
 
 @pytest.mark.parametrize("line", ["deploy --yes", "deploy --yes ClusterSize=1", "resize 1 --yes"])
@@ -391,66 +390,6 @@ def test_role_does_not_remove_the_users_resources_from_its_stack(account: FakeAc
     assert list_changes(account) == []
 
 
-# --- Advice in prose, and in the reasons of the functions ---
-
-
-def explain(account: FakeAccount, stack: StackRecord, reason: str, options: str = "") -> str:
-    fail_operation(stack, "UPDATE_ROLLBACK_COMPLETE", reason)
-    return run(account, f"why {options}").output
-
-
-@pytest.mark.parametrize("kind", FOREIGN_STACKS)
-def test_reason_advises_a_subcommand_only_if_it_accepts_the_foreign_stack(kind: str) -> None:
-    for line in STACK_LINES:
-        subcommand = shlex.split(line)[0]
-        if subcommand in {"list", "vpc"}:
-            continue
-        account = FakeAccount()
-
-        output = explain(account, FOREIGN_STACKS[kind](account), f"it has failed: run etcd-resize {line}")
-
-        is_marked = f"run {MARK} {line}" in output
-        assert is_marked != (f"run etcd-resize {line}" in output), output
-        assert is_marked == (f"with the mark {MARK} would refuse etcd" in output), output
-
-        error = run(account, line).error
-        if is_marked:
-            assert error, line
-        elif subcommand != "status":  # Some of its views need a function.
-            assert not re.search("of your own, and|not an etcd cluster", error), (line, error)
-
-
-@pytest.mark.parametrize("options", ["", "--stack etcd --region eu-west-1"])
-@pytest.mark.parametrize("is_edited", [False, True])
-def test_reason_advises_a_deployment_only_if_it_would_be_accepted(options: str, *, is_edited: bool) -> None:
-    cluster = stack_kinds.create_edited_stack() if is_edited else stack_kinds.create_project_stack()
-    reason = "it has failed: run etcd-resize deploy --stack etcd first, and then etcd-resize repair"
-
-    output = explain(cluster.account, cluster.stack, reason, options)
-
-    advised = ADVISED_SUBCOMMAND_PATTERN.findall(output)
-    assert "repair" in advised
-    assert ("deploy" in advised) != is_edited
-    assert bool(re.search(r"would refuse etcd, because .*Orders.*sam deploy", output)) == is_edited
-
-
-def test_refusal_of_a_failed_nested_stack_advises_its_parent_instead_of_a_deployment() -> None:
-    cluster = stack_kinds.create_nested_stack()
-    cluster.fail_operation("ROLLBACK_COMPLETE")
-
-    error = run(cluster.account, "resize 2").error
-
-    assert "etcd-resize deploy" not in error
-    assert "nested in platform, which must create it again" in error
-
-
-@pytest.mark.parametrize("advice", ["etcd-resize repair --stack lender", '"etcd-resize repair"'])
-def test_advice_for_another_stack_and_quoted_text_stay_as_they_are(account: FakeAccount, advice: str) -> None:
-    output = explain(account, stack_kinds.add_own_template_stack(account), f"it has failed: see {advice}")
-    assert advice in output
-    assert MARK not in output
-
-
 # --- Failed lookups ---
 
 LOOKUP_ERRORS = [ACCESS_DENIED, build_error("ServiceUnavailable", status=503)]
@@ -586,7 +525,6 @@ def assert_old_stack_is_refused(account: FakeAccount, line: str) -> None:
 
     assert terminal.exit_status == 1, (line, terminal.output)
     assert terminal.output.count(INSTALL_PREVIOUS_COMMAND) == 1, (line, terminal.output)
-    assert MARK not in terminal.output, line
     assert list_changes(account) == [], line
 
 

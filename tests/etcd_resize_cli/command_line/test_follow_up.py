@@ -111,7 +111,6 @@ def test_messages_are_completed_and_data_stays_as_it_is(
         return 0
 
     monkeypatch.setattr(load_subcommand(command_line.split(maxsplit=1)[0]), "run", advise)
-    monkeypatch.setattr("etcd_resize_cli.diagnosis.command_history.record_command_run", lambda *_: None)
     assert main([*command_line.split(), "--stack", "prod"]) == 0
     completed = "run etcd-resize --stack prod repair\n"
     assert capsys.readouterr() == (2 * ("run etcd-resize repair\n" if is_data else completed), completed)

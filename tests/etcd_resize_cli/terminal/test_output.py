@@ -1,16 +1,14 @@
-"""Test that each text is finished once, and before it reaches a stream."""
+"""Test that each text is finished once."""
 
 from __future__ import annotations
 
 import logging
 import re
-import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from etcd_resize_cli.subcommands.unavailable_advice import MARK
 from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.terminal.output import (
     MessageHandler,
@@ -20,24 +18,21 @@ from etcd_resize_cli.terminal.output import (
     print_to_stderr,
 )
 from playground.host.tools import ROOT
-from tests.support.account import stack_kinds
 from tests.support.processes.terminal import record_terminal
 
 
 @pytest.mark.parametrize(
     ("kind", "expected"),
-    [(Output.MESSAGES, r"\x1b marked completed"), (Output.DATA, r"\x1b"), (Output.VERBATIM, "\x1b")],
+    [(Output.MESSAGES, r"\x1b completed"), (Output.DATA, r"\x1b"), (Output.VERBATIM, "\x1b")],
 )
 def test_kind_of_output_decides_the_steps_only_for_stdout(
     kind: Output, expected: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with configure_output(
-        stdout=kind, mark_unavailable_commands="{} marked".format, add_global_options="{} completed".format
-    ):
+    with configure_output(stdout=kind, add_global_options="{} completed".format):
         print_text("\x1b")
         print_to_stderr("\x1b")
 
-    assert capsys.readouterr() == (f"{expected}\n", "\\x1b marked completed\n")
+    assert capsys.readouterr() == (f"{expected}\n", "\\x1b completed\n")
 
 
 def print_in_thread(text: str) -> None:
@@ -76,28 +71,11 @@ def test_each_way_to_the_terminal_finishes_a_text_once(
         texts.append(text)
         return text.replace("advice", "mark")
 
-    with configure_output(stdout=Output.MESSAGES, mark_unavailable_commands=mark):
+    with configure_output(stdout=Output.MESSAGES, add_global_options=mark):
         output = record_terminal(lambda: show("advice \x1b[31m"))
 
     assert r"mark \x1b[31m" in output
     assert [text for text in texts if "working" not in text] == [r"advice \x1b[31m"]
-
-
-def test_text_that_is_not_shown_causes_no_lookup() -> None:
-    with configure_output(stdout=Output.MESSAGES, mark_unavailable_commands=pytest.fail):
-        create_console(quiet=True).print("advice")
-        show_in_spinner("advice")  # Standard output is no terminal.
-
-
-def test_no_stream_calls_aws() -> None:
-    cluster = stack_kinds.create_nested_stack()
-    cluster.fail_operation("ROLLBACK_COMPLETE")
-    callers: set[str] = set()
-    cluster.account.before_call = lambda *_: callers.update(frame.name for frame in traceback.extract_stack())
-
-    assert MARK in cluster.account.run("etcd-resize resize 2").error
-    assert "finish_text" in callers
-    assert "write" not in callers
 
 
 def test_no_module_writes_to_a_stream_itself() -> None:

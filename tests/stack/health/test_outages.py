@@ -359,10 +359,7 @@ def test_repair_asks_before_it_restarts_members_that_may_be_working(night: OnCal
 
 @pytest.mark.long
 def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCallSession) -> None:
-    """This is a regression test: ``status`` used to suggest ``repair`` endlessly.
-
-    After the rollback, it also advised replacing a healthy member.
-    """
+    """This is a regression test: after the rollback, ``status`` used to advise replacing a healthy member."""
     night.desk.run_commands(
         ["etcd-resize role --whole-account", "etcd-resize deploy --role-arn etcd-resize HealAfterMinutes=30"]
     )
@@ -373,9 +370,10 @@ def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCa
     night.desk.run_commands(["! etcd-resize resize 4"])
     assert night.world.status == "UPDATE_ROLLBACK_FAILED"
 
-    assert night.follow_advice() == ["etcd-resize repair"]  # The role is up to date.
-    _, last_failure = night.run_status().split("etcd-resize --stack night repair was run at")
-    assert "is not authorized to perform: ec2:DescribeVpcs" in last_failure
+    assert "Next: etcd-resize --stack night repair\n" in night.run_status()  # The role is up to date.
+    failure = night.desk.run_commands(["! etcd-resize repair --yes"])
+    assert "is not authorized to perform: ec2:DescribeVpcs" in failure
+    assert "Next:" not in failure
 
     iam.delete_role_policy(**policy)
     night.desk.run_commands(["etcd-resize repair --yes"])

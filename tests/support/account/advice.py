@@ -15,8 +15,6 @@ from tests.support.account.fake_account import FakeAccount
 from tests.support.account.terminal import Terminal
 
 MAX_ADVISED_COMMANDS = 4
-REPEATED_COMMAND_PATTERN = re.compile(r"^(.+) was run at [\d:]+, and has not changed this", re.MULTILINE)
-"""Matches what takes the place of ``Next:`` if the user must run a command again."""
 
 
 def find_offer(terminal: Terminal) -> str:
@@ -43,7 +41,7 @@ def run_status(account: FakeAccount) -> tuple[Terminal, ClusterVerdict]:
 
 def find_advice(output: str) -> str:
     """Return the command line that the output of ``status`` advises, or an empty string."""
-    patterns = (NEXT_COMMAND_PATTERN, REPEATED_COMMAND_PATTERN, WAIT_COMMAND_PATTERN)
+    patterns = (NEXT_COMMAND_PATTERN, WAIT_COMMAND_PATTERN)
     return next((match[1] for pattern in patterns if (match := pattern.search(output))), "")
 
 

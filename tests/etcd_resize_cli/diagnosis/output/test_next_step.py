@@ -15,6 +15,7 @@ from etcd_resize_cli.deployment import change_sets
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
 from etcd_resize_cli.subcommands import defragment
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
@@ -135,19 +136,53 @@ def test_failed_update_ends_with_its_cause_and_then_the_advice(
 
 
 @pytest.mark.usefixtures("observe")
-def test_command_that_has_just_failed_is_not_advised(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(
+    "line", ["replace etcd-3", "--stack etcd replace etcd-3 --yes", "replace --region=eu-west-1 etcd-3"]
+)
+def test_command_that_has_just_failed_does_not_advise_itself(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], line: str
 ) -> None:
     fail_update(monkeypatch, "replace")
-    assert main(["replace", "etcd-3"]) == 1
+    assert main(line.split()) == 1
     assert capsys.readouterr().err == "the cause\n\netcd-3 is not a member of the cluster\n"
+
+    main(["--stack", "etcd", "status"])
+    assert capsys.readouterr().out.endswith(ADVICE)
+
+
+@pytest.mark.usefixtures("observe")
+@pytest.mark.parametrize(
+    ("command", "has_postponed_stages", "is_advised"),
+    [
+        ("etcd-resize repair", False, False),
+        ("etcd-resize repair", True, True),
+        ("etcd-resize role && etcd-resize repair", False, True),
+    ],
+)
+def test_repair_advises_itself_only_if_another_run_would_differ(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    command: str,
+    *,
+    has_postponed_stages: bool,
+    is_advised: bool,
+) -> None:
+    situation = replace(HEALTHY, resource_problems=[Problem("missing", "a rule is gone", command=command)])
+    outcome = RepairOutcome(situation, has_acted=True, has_postponed_stages=has_postponed_stages)
+    monkeypatch.setattr(RepairWorkflow, "run", lambda _: outcome)
+
+    main(["repair"])
+
+    output = capsys.readouterr().out
+    assert output.endswith(f"Next: {command}\n") == is_advised
+    assert ("has not fixed this problem: a rule is gone" in output) != is_advised
 
 
 @pytest.mark.parametrize(
     ("status", "command"),
     [("ROLLBACK_COMPLETE", "deploy"), ("ROLLBACK_FAILED", "delete"), ("DELETE_FAILED", "delete")],
 )
-def test_why_advises_the_second_attempt_of_a_creation_or_a_deletion(
+def test_failed_creation_or_deletion_advises_a_second_attempt(
     observe: Mock,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -157,6 +192,8 @@ def test_why_advises_the_second_attempt_of_a_creation_or_a_deletion(
     observe.return_value = replace(parse_situation({}), status=StackStatus(status))
     fail_update(monkeypatch, command)
     assert main([command]) == 1
+    assert capsys.readouterr().err.endswith(f"Next: etcd-resize {command}\n")
+
     main(["why"])
     assert capsys.readouterr().out.endswith(f"Next: etcd-resize {command}\n")
 
