@@ -139,7 +139,7 @@ def describe_other_targets(options: GlobalOptions, stack: str, region: str) -> s
             others = [entry for entry in others if entry.get_text("stack_name") == stack and not is_named]
         choices = ", ".join(map(_describe_choice, others))
     except CommandError as error:
-        return f"Note: {error}. This command does not need the file, and acts on the stack {stack}."
+        return f"Note: {error}. This command acts on the stack {stack}."
 
     if not others:
         return ""

@@ -115,7 +115,7 @@ def get_terms(observation: PurgeObservation) -> Terms:
     return Terms(consequences)
 
 
-def list_references(name: str, observation: PurgeObservation) -> Iterator[Reason]:
+def _list_references(name: str, observation: PurgeObservation) -> Iterator[Reason]:
     """Yield a reason for each place in which an existing stack names a resource, even within a longer text."""
     for stack in observation.existing_stacks:
         for label, text in stack.texts.items():
@@ -261,7 +261,7 @@ def _list_reasons_to_keep_resource(
     if not creator.is_ours:
         yield Reason("its stack did not have this project's template")
 
-    yield from list_references(name, observation)
+    yield from _list_references(name, observation)
 
     for stack in observation.existing_stacks:
         if stack.id == creator.id:  # CloudFormation's answers are eventually consistent.

@@ -6,7 +6,6 @@ import base64
 import copy
 import gc
 import gzip
-import json
 import re
 import tracemalloc
 from collections.abc import Callable
@@ -180,65 +179,14 @@ def test_dry_run_lists_each_thing_and_each_last_snapshot(account: PurgeableAccou
     assert all(name in terminal.stdout for name in (old.bucket, old.key, hourly, "5 versions"))
 
 
-def test_resources_of_the_user_are_named_with_commands_unless_they_are_in_use(
-    account: PurgeableAccount,
-) -> None:
-    key = f"arn:aws:kms:us-east-1:{ACCOUNT_ID}:key/users-key"
-    old = account.add_cluster(
-        SnapshotCopyKeyArn=key, SnapshotCopyBucket="copies", EtcdPasswordSecret="etcd/root:SecretString:word"
-    )
-    registry = {
-        "certificates": [{"name": "a", "serial": "1", "expires": 1, "authorities": [1], "secret": "etcd/a"}]
-    }
-    account.buckets[old.bucket].versions["etcd/stacks/etcd/clients.json", "1"] = VersionRecord(
-        json.dumps(registry).encode()
-    )
+def test_shared_buckets_stay_and_the_page_is_named(account: PurgeableAccount) -> None:
+    old = account.add_cluster(SnapshotCopyBucket="copies")
     uploads = f"etcd-resize-{ACCOUNT_ID}-eu-west-1"
     account.buckets |= {"copies": BucketRecord(), uploads: BucketRecord()}
 
-    listing = account.run(f"{PURGE} --dry-run").stdout
-    assert [line.strip() for line in listing.splitlines() if line.startswith("    aws ")] == [
-        f"aws kms schedule-key-deletion --key-id {key} --region us-east-1",
-        "aws s3 rb s3://copies --region eu-west-1",
-        f"aws s3 rb s3://{uploads} --region eu-west-1",
-        "aws secretsmanager delete-secret --secret-id etcd/a --region eu-west-1",
-        "aws secretsmanager delete-secret --secret-id etcd/root --region eu-west-1",
-    ]
-
-    assert f"in its folder {ACCOUNT_ID}/eu-west-1/etcd/ " in listing
-
-    account.add_cluster("other", "CREATE_COMPLETE", SnapshotCopyKeyArn=key, SnapshotCopyBucket="copies")
-    assert "    aws " not in account.run(PURGE).stdout
+    assert "deleted-stack.md#remove-secrets-and-shared-resources" in account.run(PURGE).stdout
+    assert old.bucket not in account.buckets
     assert {"copies", uploads} <= account.buckets.keys()
-
-
-def test_key_of_the_user_gets_no_command_while_a_bucket_stays(account: PurgeableAccount) -> None:
-    old = account.add_cluster(SnapshotKeyArn=f"arn:aws:kms:eu-west-1:{ACCOUNT_ID}:key/users-key")
-    account.add_cluster("other", "CREATE_COMPLETE", RestoreFrom=f"s3://{old.bucket}/etcd/snapshots/a.db")
-
-    listing = account.run(f"{PURGE} --dry-run").stdout
-
-    assert f"key/users-key, which the bucket {old.bucket} may need" in listing
-    assert "schedule-key-deletion" not in listing
-
-
-def test_bucket_and_key_that_stay_get_no_command_although_another_deleted_stack_has_used_them(
-    account: PurgeableAccount, old: Leftovers
-) -> None:
-    account.add_cluster(SnapshotKeyArn=old.key_arn, SnapshotCopyBucket=old.bucket)
-    account.keys[old.key].aliases = ("alias/shared",)
-
-    assert "schedule-key-deletion" not in account.run(f"{PURGE} --dry-run").stdout
-
-    account.buckets[old.bucket].has_object_lock = True
-    assert "    aws " not in account.run(f"{PURGE} --dry-run").stdout
-
-
-def test_secret_that_another_template_has_named_gets_no_command(account: PurgeableAccount) -> None:
-    old = account.add_cluster(EtcdPasswordSecret="app/password")
-    old.stack.template = {"Resources": {"Snapshots": {"Type": "AWS::S3::Bucket"}}}
-
-    assert "delete-secret" not in run_without_change(account).stdout
 
 
 # --- What stays ---

@@ -86,3 +86,22 @@ def test_only_the_buckets_and_keys_of_a_running_stack_remain(
     with closing(Connections(third.client_bundle)) as connections:
         connections.put(third.endpoints[0], b"after", b"the purge", 30)
     DocShell(third, tmp_path / "third").run_commands(["etcd-resize snapshot", "etcd-resize status"])
+
+
+@pytest.mark.ci
+def test_commands_of_the_page_remove_what_a_purge_leaves(playground: Playground, tmp_path: Path) -> None:
+    blocks = read_command_blocks("docs/incidents/deleted-stack.md")["Remove secrets and shared resources"]
+    (delete_secret,), (delete_key,), (delete_bucket,) = blocks
+    secrets, s3 = playground.client("secretsmanager"), playground.client("s3")
+    secrets.create_secret(Name="unused-password", SecretString="word")
+    s3.create_bucket(Bucket="unused-copies")
+    key = playground.client("kms").create_key()["KeyMetadata"]["Arn"]
+
+    DocShell(World(playground, "unused"), tmp_path).run_commands(
+        [delete_secret, delete_key, delete_bucket],
+        {"<secret>": "unused-password", "<key>": key, "<bucket>": "unused-copies"},
+    )
+
+    assert "DeletedDate" in secrets.describe_secret(SecretId="unused-password")
+    assert get_key_state(playground, key) == "PendingDeletion"
+    assert "unused-copies" not in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]

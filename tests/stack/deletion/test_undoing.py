@@ -11,7 +11,7 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.checkout.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.checkout.doc_shell import DocShell
 
 pytestmark = pytest.mark.stack
@@ -105,5 +105,6 @@ def test_data_comes_back_after_an_empty_stack_has_taken_the_name(
     value = shell.run_commands(["etcd-resize etcdctl get /data --print-value-only"])
     assert value.split()[-1] == "production"
 
-    shell.run_commands([f"etcd-resize purge {empty_bucket} --yes"])
+    (purge,) = read_commands_inline("docs/incidents/deleted-stack.md", "etcd-resize purge")
+    shell.run_commands([f"{purge} --yes"], {"BUCKET…": empty_bucket})
     assert set(world.list_buckets()) == {real_bucket, restored_bucket}
