@@ -12,6 +12,7 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.aws import get_error_code
 from etcd_resize.model.formats.text import format_command
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, DEFAULT_INSTALL_PATH, KeyCheck
 from etcd_resize_cli.access.keys import KEY_FILE
@@ -72,7 +73,7 @@ class Secret:
         try:
             response = self._manager.get_secret_value(SecretId=self.name)
         except ClientError as error:
-            if _get_error_code(error) == NOT_FOUND_CODE:
+            if get_error_code(error) == NOT_FOUND_CODE:
                 return SecretVersion()
             self._raise_if_scheduled_for_deletion(error)
             raise
@@ -135,7 +136,7 @@ class Secret:
         try:
             self._manager.put_secret_value(SecretId=self.name, SecretString=text, ClientRequestToken=new.id)
         except ClientError as error:
-            if _get_error_code(error) == ALREADY_EXISTS_CODE:
+            if get_error_code(error) == ALREADY_EXISTS_CODE:
                 raise CommandError(
                     f"another command has written to the secret {self.name}: choose another name"
                 ) from error
@@ -193,7 +194,7 @@ class Secret:
         try:
             return self.compare_and_swap(current, text)
         except ClientError as error:
-            if _get_error_code(error) == NOT_FOUND_CODE:
+            if get_error_code(error) == NOT_FOUND_CODE:
                 raise creation_error from error
             raise
 
@@ -202,7 +203,7 @@ class Secret:
 
         The error code also has other causes, so the message decides.
         """
-        if _get_error_code(error) == "InvalidRequestException" and "for deletion" in str(error):
+        if get_error_code(error) == "InvalidRequestException" and "for deletion" in str(error):
             raise CommandError(
                 f"the secret {self.name} is scheduled for deletion: choose another name with --secret, or run aws"
                 f" secretsmanager restore-secret --secret-id {format_command(self.name)}"
@@ -281,7 +282,3 @@ def _parse_content(version: SecretVersion) -> dict[str, str]:
         if isinstance(content := json.loads(version.text), dict):
             return content
     return {}
-
-
-def _get_error_code(error: ClientError) -> str:
-    return str(error.response.get("Error", {}).get("Code", ""))

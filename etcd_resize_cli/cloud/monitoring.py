@@ -57,16 +57,11 @@ def fetch_alarm_actions(account: Account, stack: Stack) -> dict[str, bool] | Non
     return None
 
 
-def fetch_schedules(account: Account, stack: Stack) -> dict[str, bool] | None:
-    """Return whether each EventBridge rule that begins with the stack's name is enabled, or None if that is unknown."""
+def list_disabled_schedules(account: Account, stack: Stack) -> list[str] | None:
+    """Return the disabled EventBridge rules of the stack's functions, or None if they cannot be listed."""
+    own_rule_pattern = re.compile(rf"{re.escape(stack.name)}-(etcd-health$|etcd-check$|Provider|Watch-)")
     with denials.skip_on_error("check the schedules"):
         rules = paginate(account.client("events"), "list_rules", "Rules", NamePrefix=f"{stack.name}-")
-        return {rule["Name"]: rule["State"] != "DISABLED" for rule in rules}
+        disabled = [rule["Name"] for rule in rules if rule["State"] == "DISABLED"]
+        return [name for name in disabled if own_rule_pattern.match(name)]
     return None
-
-
-def list_disabled_schedules(account: Account, stack: Stack) -> list[str]:
-    """Return the disabled EventBridge rules of the stack's functions, or none if they cannot be listed."""
-    own_rule_pattern = re.compile(rf"{re.escape(stack.name)}-(etcd-health$|Provider|Watch-)")
-    schedules = fetch_schedules(account, stack) or {}
-    return [name for name, is_enabled in schedules.items() if own_rule_pattern.match(name) and not is_enabled]

@@ -25,12 +25,16 @@ def fetch_range_to_check(account: Account, stack: Stack) -> str:
 
 def is_range_open(
     vpc_range: str, audit: RuleAudit, parameters: StackParameters, report: HealthReport
-) -> bool:
-    """Return whether the security group is known to admit the whole range, and etcd to require no credentials."""
-    if not (vpc_range and any(map(IPv4Network(vpc_range).subnet_of, audit.client_ranges or ()))):
+) -> bool | None:
+    """Return whether the security group admits the whole range and etcd requires no credentials, or None if unknown."""
+    if not vpc_range or audit.client_ranges is None:
+        return None
+    if not any(map(IPv4Network(vpc_range).subnet_of, audit.client_ranges)):
         return False
     if report.accepts_anonymous_clients is not None:
         return report.accepts_anonymous_clients
 
     # Without TLS and EtcdUser, the stack's functions are anonymous clients themselves.
-    return not parameters.etcd_user and report.has_quorum and not report.select_problems("login")
+    if not parameters.etcd_user and report.has_quorum and not report.select_problems("login"):
+        return True
+    return None

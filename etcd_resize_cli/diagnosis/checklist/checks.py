@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from ipaddress import IPv4Network
 
 from etcd_resize.etcd.tuning import (
     SIZES_BY_MEMORY,
@@ -21,7 +20,6 @@ from etcd_resize.planning.network.zones import (
     find_critical_zone,
 )
 from etcd_resize.planning.safety import MIN_FAULT_TOLERANT_VOTERS
-from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.diagnosis.actions import (
     STATUS,
     AwsCommand,
@@ -38,8 +36,8 @@ from etcd_resize_cli.diagnosis.checklist.remedies import (
     convert_finding,
     find_disabled_schedule,
 )
-from etcd_resize_cli.diagnosis.checks import database
-from etcd_resize_cli.diagnosis.checks.stack import AWS_MANAGED_SNS_KEY
+from etcd_resize_cli.diagnosis.checks import database, network, stack
+from etcd_resize_cli.diagnosis.situation import Situation
 from etcd_resize_cli.diagnosis.verdict import judge_cluster
 from etcd_resize_cli.diagnosis.zones.findings import get_voter_zones
 from etcd_resize_cli.terminal.formatting import format_count, format_size
@@ -47,6 +45,7 @@ from etcd_resize_cli.terminal.formatting import format_count, format_size
 SIZING_PAGE = "docs/guides/production.md#sizing"
 CLIENTS_PAGE = "docs/guides/networks.md#admit-clients"
 OWN_TOPIC_PAGE = "docs/guides/monitoring.md#use-your-own-topic"
+NEW_REQUEST_PAGE = "docs/guides/monitoring.md#get-a-new-request"
 HEALTH_SCHEDULE = "etcd-health$"
 """Matches the name of the rule that runs the health function, after the stack's name."""
 
@@ -188,19 +187,34 @@ def check_alarms(facts: Facts) -> Item:
             "Use your own address, and open the link that AWS sends to it.",
         )
 
-    receivers = []
-    if parameters.alarm_email:
-        receivers.append(_check_email(parameters.alarm_email, situation.email_topic))
-    if parameters.alarm_topic_arn:
-        receivers.append(_check_own_topic(parameters.alarm_topic_arn, situation.alarm_topic))
-    for receiver in receivers:
-        if receiver.state == ItemState.OPEN:
-            return receiver
-
-    if item := _find_silenced_alarms(facts):
+    if item := _find_broken_receiver(situation) or _find_silenced_alarms(facts):
         return item
 
-    return next((receiver for receiver in receivers if receiver.state == ItemState.DONE), receivers[0])
+    for receiver, topic in (
+        (parameters.alarm_email, situation.email_topic),
+        (parameters.alarm_topic_arn, situation.alarm_topic),
+    ):
+        if receiver and topic.has_confirmed_subscription:
+            return Item(ItemState.DONE, f"The alarms go to {receiver}, which has a confirmed subscription.")
+    return Item(ItemState.UNKNOWN, "SNS has not said whether the alarms have a confirmed subscription.")
+
+
+def _find_broken_receiver(situation: Situation) -> Item | None:
+    """Return an open item if ``status`` finds that the alarms do not reach one of their receivers."""
+    for finding in stack.check_email_topic(situation):
+        # The finding has its commands in running text, whereas an item has them as actions.
+        item = convert_finding(finding, NEW_REQUEST_PAGE)
+        if situation.email_topic.exists:
+            remedy = "Open the link that AWS has sent to that address. If it has expired, get a new request."
+            return replace(item, remedy=remedy)
+
+        address = situation.parameters.alarm_email
+        renewal = build_deployment("AlarmEmail="), build_deployment(f"AlarmEmail={address}")
+        return replace(item, actions=renewal, remedy="Then open the link that AWS sends to that address.")
+
+    for finding in stack.check_own_topic(situation):
+        return convert_finding(finding, OWN_TOPIC_PAGE)
+    return None
 
 
 def _find_silenced_alarms(facts: Facts) -> Item | None:
@@ -220,46 +234,9 @@ def _find_silenced_alarms(facts: Facts) -> Item | None:
         return Item(
             ItemState.UNKNOWN, "CloudWatch has not said whether the actions of the alarms are enabled."
         )
-    if facts.schedules is None:
+    if facts.situation.disabled_schedules is None:
         return Item(ItemState.UNKNOWN, "EventBridge has not said whether the health check is enabled.")
     return None
-
-
-def _check_email(address: str, topic: AlarmTopic) -> Item:
-    renewal = build_deployment("AlarmEmail="), build_deployment(f"AlarmEmail={address}")
-    if topic.exists is False:
-        text = f"The stack's topic does not exist, so the alarms do not reach {address}."
-        return Item(ItemState.OPEN, text, renewal, "Then open the link that AWS sends to that address.")
-    if topic.has_confirmed_subscription is False:
-        return Item(
-            ItemState.OPEN,
-            f"The subscription of {address} is not confirmed, so the alarms do not reach it.",
-            remedy="Open the link that AWS has sent to that address. If it has expired, get a new request.",
-            page="docs/guides/monitoring.md#get-a-new-request",
-        )
-    if topic.has_confirmed_subscription is None:
-        return Item(
-            ItemState.UNKNOWN, f"SNS has not said whether the subscription of {address} is confirmed."
-        )
-    return Item(ItemState.DONE, f"The alarms go to {address}, whose subscription is confirmed.")
-
-
-def _check_own_topic(arn: str, topic: AlarmTopic) -> Item:
-    for applies, cause in (
-        (topic.exists is False, "does not exist"),
-        (topic.kms_key.rpartition(":")[2] == AWS_MANAGED_SNS_KEY, "has a key that CloudWatch cannot use"),
-        (topic.has_confirmed_subscription is False, "has no confirmed subscription"),
-    ):
-        if applies:
-            return Item(
-                ItemState.OPEN, f"The topic {arn} {cause}, so it delivers no alarm.", page=OWN_TOPIC_PAGE
-            )
-
-    if topic.has_confirmed_subscription is None:
-        return Item(
-            ItemState.UNKNOWN, f"SNS has not said whether the topic {arn} has a confirmed subscription."
-        )
-    return Item(ItemState.DONE, f"The alarms go to the topic {arn}, which has a confirmed subscription.")
 
 
 def check_termination_protection(facts: Facts) -> Item:
@@ -283,7 +260,7 @@ def check_termination_protection(facts: Facts) -> Item:
 
 
 def check_clients(facts: Facts) -> Item:
-    """Check which clients are admitted. Without TLS, the security group must not admit the whole VPC."""
+    """Check which clients are admitted. Without TLS, the whole VPC must not have access without credentials."""
     situation = facts.situation
     parameters = situation.parameters
     if parameters.has_tls:
@@ -295,16 +272,13 @@ def check_clients(facts: Facts) -> Item:
             page=CLIENTS_PAGE,
         )
 
-    if situation.client_ranges is None or not situation.vpc_range:
-        return Item(ItemState.UNKNOWN, "TLS is off, and EC2 has not said whether the whole VPC is admitted.")
-    if any(map(IPv4Network(situation.vpc_range).subnet_of, situation.client_ranges)):
-        return Item(
-            ItemState.OPEN,
-            f"TLS is off, so every host in {situation.vpc_range} can connect to etcd without a certificate.",
-            remedy="Narrow ClientCidr and your own rules to the clients, or use ClientSecurityGroupId instead.",
-            page=CLIENTS_PAGE,
-        )
-    return Item(ItemState.DONE, "TLS is off, but the security group does not admit the whole VPC.")
+    for finding in network.check_vpc_is_not_open(situation):
+        return convert_finding(finding, CLIENTS_PAGE)
+    if situation.is_vpc_open is None:
+        return Item(ItemState.UNKNOWN, "TLS is off, and it is not known whether the whole VPC has access.")
+    return Item(
+        ItemState.DONE, "TLS is off, but the security group or etcd's authentication limits the access."
+    )
 
 
 def check_restarts(facts: Facts) -> Item:
@@ -320,7 +294,7 @@ def check_restarts(facts: Facts) -> Item:
     voters = _count_voters(facts)
     if 0 < voters < MIN_FAULT_TOLERANT_VOTERS:
         return replace(check_size(facts), text=f"Automatic restarts need three members, so {risk}.")
-    if not voters or facts.schedules is None:
+    if not voters or facts.situation.disabled_schedules is None:
         return Item(
             ItemState.UNKNOWN, "RestartMembers is on, but the members or the schedules could not be listed."
         )

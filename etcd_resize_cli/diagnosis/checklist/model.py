@@ -20,8 +20,6 @@ class Facts:
     now: float
     alarm_actions: Mapping[str, bool] | None = None
     """Whether the actions of each alarm are enabled, by the alarm's name."""
-    schedules: Mapping[str, bool] | None = None
-    """Whether each EventBridge rule is enabled, by the rule's name."""
     is_protected: bool | None = None
     """Whether the top-level stack has termination protection."""
     is_other_release: bool = False

@@ -23,7 +23,6 @@ from etcd_resize_cli.diagnosis.template_replacement import find_replacement_obst
 def collect_facts(account: Account, stack: Stack, observe_situation: Callable[[], Situation]) -> Facts:
     """Run the checklist's own lookups while ``observe_situation`` makes those of ``status``."""
     get_alarm_actions = start_read(monitoring.fetch_alarm_actions, account, stack)
-    get_schedules = start_read(monitoring.fetch_schedules, account, stack)
     get_protection = start_read(_fetch_termination_protection, account, stack)
     get_obstacle = start_read(_find_deployment_obstacle, account, stack)
 
@@ -34,7 +33,6 @@ def collect_facts(account: Account, stack: Stack, observe_situation: Callable[[]
         replace(situation, deployment_obstacle=get_obstacle()),
         time.time(),
         alarm_actions=get_alarm_actions(),
-        schedules=get_schedules(),
         is_protected=get_protection(),
         is_other_release=identified.release != releases.get_release(release_files.load_template()),
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from etcd_resize_cli.diagnosis.actions import STATUS, Action, AwsCommand, Replace, Subcommand
+from etcd_resize_cli.diagnosis.actions import REPAIR, STATUS, Action, AwsCommand, Replace, Subcommand
 from etcd_resize_cli.diagnosis.checklist.model import Facts, Item, ItemState
 from etcd_resize_cli.diagnosis.findings import Finding
 from etcd_resize_cli.diagnosis.preconditions import find_obstacle, is_deployment, needs_update
@@ -41,10 +41,9 @@ def _format_sentence(text: str) -> str:
 def find_disabled_schedule(facts: Facts, schedule: str, risk: str) -> Item | None:
     """Return an open item if a rule is known to be disabled. ``schedule`` matches its name after the stack's."""
     pattern = re.compile(f"{re.escape(facts.situation.name)}-{schedule}")
-    for name, is_enabled in (facts.schedules or {}).items():
-        if pattern.match(name) and not is_enabled:
-            action = AwsCommand(("events", "enable-rule", "--name", name))
-            return Item(ItemState.OPEN, f"The schedule {name} is disabled, so {risk}.", (action,))
+    for name in facts.situation.disabled_schedules or ():
+        if pattern.match(name):
+            return Item(ItemState.OPEN, f"The schedule {name} is disabled, so {risk}.", (REPAIR,))
     return None
 
 

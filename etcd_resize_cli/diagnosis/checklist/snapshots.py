@@ -72,7 +72,7 @@ def _check_snapshot_age(facts: Facts) -> Item:
     age = f"The newest snapshot is {format_age(report.snapshot_age)} old"
     if report.snapshot_used > 1:
         return Item(ItemState.OPEN, f"{age}, so a restore loses more writes than planned.", (SNAPSHOT,))
-    if facts.schedules is None:
+    if facts.situation.disabled_schedules is None:
         return Item(
             ItemState.UNKNOWN, f"{age}, but EventBridge has not said whether the schedule is enabled."
         )
@@ -119,7 +119,7 @@ def _check_age_of_last_check(facts: Facts) -> Item:
             f"{proof}, but none in the {format_age(age)} since, so {UNCHECKED_RISK}.",
             (CHECK_SNAPSHOT,),
         )
-    if facts.schedules is None:
+    if facts.situation.disabled_schedules is None:
         return Item(
             ItemState.UNKNOWN, f"{proof}, but EventBridge has not said whether the daily check is enabled."
         )

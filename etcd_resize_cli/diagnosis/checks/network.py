@@ -47,9 +47,10 @@ def check_clients_are_admitted(situation: Situation) -> Iterator[Finding]:
 
 def check_vpc_is_not_open(situation: Situation) -> Iterator[Finding]:
     """Warn if every host of the VPC can write without credentials. The cluster works, so this is not a problem."""
-    if not (vpc_range := situation.open_vpc_range):
+    if not situation.is_vpc_open:
         return
 
+    vpc_range = situation.vpc_range
     if client_access.includes_range(situation.parameters.client_cidr, vpc_range):
         remedy = client_access.NARROW_CLIENTS_ADVICE
     else:

@@ -148,8 +148,12 @@ def check_alarms(situation: Situation, *, has_other_findings: bool) -> Iterator[
 
 def check_alarm_topic(situation: Situation) -> Iterator[Finding]:
     """Report each known reason why the alarms' notifications cannot be delivered."""
-    yield from _check_email_topic(situation)
+    yield from check_email_topic(situation)
+    yield from check_own_topic(situation)
 
+
+def check_own_topic(situation: Situation) -> Iterator[Finding]:
+    """Report each known reason why the topic in ``AlarmTopicArn`` delivers no alarm."""
     topic = situation.alarm_topic
     effect = (
         "only AlarmEmail can get the alarms"
@@ -178,7 +182,7 @@ def check_alarm_topic(situation: Situation) -> Iterator[Finding]:
             )
 
 
-def _check_email_topic(situation: Situation) -> Iterator[Finding]:
+def check_email_topic(situation: Situation) -> Iterator[Finding]:
     """Report that the alarms do not reach ``AlarmEmail``, and how to get a new request for its confirmation.
 
     A subscription that the user makes by hand would outlast a change of the address, so the stack makes it again.

@@ -12,9 +12,12 @@ def test_disabled_rule_of_another_workload_is_left_alone(account: FakeAccount) -
     add_cluster(account)
     account.events.rules |= {
         "etcd-etcd-health": "DISABLED",
+        "etcd-etcd-check": "DISABLED",
+        "etcd-etcd-health-etcd-health": "DISABLED",
         "etcd-Watch-1-Upkeep": "ENABLED",
         "etcd-billing-export": "DISABLED",
     }
     connected = account.connect()
 
-    assert list_disabled_schedules(connected, get_stack(connected, "etcd")) == ["etcd-etcd-health"]
+    disabled = list_disabled_schedules(connected, get_stack(connected, "etcd"))
+    assert set(disabled or ()) == {"etcd-etcd-health", "etcd-etcd-check"}

@@ -15,10 +15,13 @@ from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance.jobs import Job, JobFailure
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
+from etcd_resize_cli.cloud.network.security_rules import RuleAudit
 from etcd_resize_cli.diagnosis.actions import format_actions
 from etcd_resize_cli.diagnosis.checklist.checks import build_checklist
 from etcd_resize_cli.diagnosis.checklist.model import Facts, ItemState, is_ready
 from etcd_resize_cli.diagnosis.checklist.output import build_checklist_document, format_checklist
+from etcd_resize_cli.diagnosis.exposure import is_range_open
+from etcd_resize_cli.stack_parameters import StackParameters
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
 from tests.support.fakes.builders.health_reports import GIB, UNREACHABLE, build_health_report, build_member
 from tests.support.fakes.builders.situations import parse_situation
@@ -72,13 +75,12 @@ def build_facts(
     snapshots = {"snapshot_age": 60, "snapshot_used": 0.01, "copy_age": 60, "snapshot_checked": CHECK}
     document = build_health_report(*members, **healthy | snapshots | (report or {}))
     values = TEMPLATE_DEFAULTS | PARAMETERS | {"ClusterSize": str(len(zones))} | (parameters or {})
-    defaults = {"name": "etcd", "root_name": "etcd", "email_topic": CONFIRMED}
+    defaults = {"name": "etcd", "root_name": "etcd", "email_topic": CONFIRMED, "disabled_schedules": ()}
 
     return Facts(
         parse_situation(document, instances, parameters=values, **defaults | situation),
         NOW,
         alarm_actions={"etcd-Watch-1-QuotaAlarm": True},
-        schedules={"etcd-etcd-health": True, "etcd-etcd-health-etcd-health": False},
         is_protected=True,
     )
 
@@ -198,12 +200,11 @@ def test_joined_stack_counts_the_other_members_but_does_not_guess_their_zones() 
             "etcd-resize",
         ),
         (
-            {"parameters": {"Tls": "off"}, "vpc_range": VPC, "client_ranges": [IPv4Network(VPC)]},
+            {"parameters": {"Tls": "off"}, "vpc_range": VPC, "is_vpc_open": True},
             "clients",
             "docs/",
         ),
         ({"parameters": {"Tls": "off"}, "vpc_range": VPC}, "clients", "unknown"),
-        ({"parameters": {"Tls": "off"}, "client_ranges": []}, "clients", "unknown"),
     ],
 )
 def test_each_gap_affects_its_own_item(changes: dict[str, Any], name: str, remedy: str) -> None:
@@ -216,7 +217,7 @@ def test_each_gap_affects_its_own_item(changes: dict[str, Any], name: str, remed
 @pytest.mark.parametrize(
     "changes",
     [
-        {"parameters": {"Tls": "off"}, "vpc_range": VPC, "client_ranges": [IPv4Network("10.0.1.0/24")]},
+        {"parameters": {"Tls": "off"}, "vpc_range": VPC, "is_vpc_open": False},
         {"parameters": OWN_TOPIC | {"AlarmEmail": ""}, "alarm_topic": CONFIRMED},
         {"parameters": {"RestartMembers": "off", "HealAfterMinutes": "10"}},
         {"instance_type": "i4i.4xlarge"},
@@ -258,13 +259,36 @@ def test_recent_snapshot_does_not_hide_that_the_next_one_has_failed() -> None:
     assert checklist["snapshots"].state == ItemState.OPEN
 
 
+@pytest.mark.parametrize(
+    ("client_range", "accepts_anonymous_clients", "state"),
+    [
+        (VPC, True, ItemState.OPEN),
+        (VPC, False, ItemState.DONE),
+        (VPC, None, ItemState.UNKNOWN),
+        ("10.0.1.0/24", True, ItemState.DONE),
+        ("", True, ItemState.UNKNOWN),
+    ],
+)
+def test_clients_without_tls_are_judged_by_the_rules_and_the_authentication(
+    client_range: str, *, accepts_anonymous_clients: bool | None, state: ItemState
+) -> None:
+    parameters = {"Tls": "off", "EtcdUser": "root"}
+    audit = RuleAudit(client_ranges=(IPv4Network(client_range),) if client_range else None)
+    report = HealthReport(accepts_anonymous_clients=accepts_anonymous_clients)
+
+    is_open = is_range_open(VPC, audit, StackParameters(parameters), report)
+    facts = build_facts(parameters=parameters, vpc_range=VPC, is_vpc_open=is_open)
+
+    assert build_checklist(facts)["clients"].state == state
+
+
 def test_health_is_unknown_while_the_stack_changes() -> None:
     facts = build_facts(status=StackStatus.UPDATE_IN_PROGRESS)
     assert summarize(facts) == {"health": "unknown"}
 
 
 def test_items_that_need_a_schedule_are_unknown_if_the_schedules_cannot_be_listed() -> None:
-    summary = summarize(replace(build_facts(), schedules=None))
+    summary = summarize(build_facts(disabled_schedules=None))
     assert summary == dict.fromkeys(("alarms", "snapshots", "snapshot-check", "restarts"), "unknown")
 
 
@@ -300,22 +324,21 @@ def test_nothing_is_done_or_open_without_answers() -> None:
 
 def test_disabled_actions_and_schedules_are_open() -> None:
     facts = replace(
-        build_facts(),
+        build_facts(disabled_schedules=("etcd-etcd-health", "etcd-etcd-check", "etcd-Watch-1-Upkeep")),
         alarm_actions={"first": False, "second": True},
-        schedules=dict.fromkeys(("etcd-etcd-health", "etcd-etcd-check", "etcd-Watch-1-Upkeep"), False),
     )
 
     assert summarize(facts) == {
         "alarms": "aws cloudwatch enable-alarm-actions --alarm-names first",
-        "snapshots": "aws events enable-rule --name etcd-Watch-1-Upkeep",
-        "snapshot-check": "aws events enable-rule --name etcd-etcd-check",
-        "restarts": "aws events enable-rule --name etcd-etcd-health",
+        "snapshots": "etcd-resize repair",
+        "snapshot-check": "etcd-resize repair",
+        "restarts": "etcd-resize repair",
     }
 
 
 def test_alarms_are_open_while_the_health_function_has_no_schedule() -> None:
-    facts = replace(build_facts(), schedules={"etcd-etcd-health": False})
-    assert summarize(facts)["alarms"] == "aws events enable-rule --name etcd-etcd-health"
+    facts = build_facts(disabled_schedules=["etcd-etcd-health"])
+    assert summarize(facts)["alarms"] == "etcd-resize repair"
 
 
 @pytest.mark.parametrize(

@@ -64,6 +64,18 @@ def test_checklist_takes_no_more_round_trips_than_status() -> None:
     assert len(checklist) <= len(plain)
 
 
+def test_command_for_a_disabled_schedule_enables_it() -> None:
+    account = create_cluster().account
+    account.events.rules["etcd-etcd-check"] = "DISABLED"
+    account.responses["enable_rule"] = {}
+
+    command = read_items(account)["snapshot-check"]["command"]
+    assert len(account.list_requests("list_rules")) == 1
+
+    account.run(command).check_exit_status()
+    assert account.list_requests("enable_rule") == [{"Name": "etcd-etcd-check"}]
+
+
 def test_protection_of_a_nested_stack_is_that_of_its_root(account: FakeAccount) -> None:
     root = account.cloudformation.add_stack("Platform")
     add_cluster(account).details["RootId"] = root.id

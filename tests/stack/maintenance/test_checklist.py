@@ -55,7 +55,7 @@ def test_printed_commands_close_all_items_of_the_readmes_cluster(world: World, t
 
     commands = re.findall(r"^ +((?:etcd-resize (?!help)|aws ).*)", printed, re.MULTILINE)
     desk.run_verbatim(commands)
-    assert "is not confirmed" in read_open_items(desk)["alarms"]["text"]
+    assert "has no confirmed subscription" in read_open_items(desk)["alarms"]["text"]
     open_newest_link(world.playground, "you@example.com")
 
     assert read_open_items(desk).keys() == {"copies"}
