@@ -186,7 +186,7 @@ class TrialObservations:
     invalid_parameters: tuple[bool, bool] | None = None
     """Whether GetParameters listed a deleted parameter, and a public one, under InvalidParameters."""
     one_vcpu_types: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """The vCPUs and the memory in MiB of each instance type that the command suggests for a low quota."""
+    """The vCPUs and the memory in MiB of each instance type that the manual suggests for a low quota."""
     stack_name_tags: list[str] = field(default_factory=list)
     """For each member, the tag ``aws:cloudformation:stack-name`` of its instance, or an empty string."""
     stack_ids_by_instance: dict[str, str] = field(default_factory=dict)

@@ -10,7 +10,6 @@ import signal
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from itertools import chain
 
 from botocore.exceptions import ClientError
 
@@ -18,7 +17,6 @@ from etcd_resize.aws.queries import list_domain_records
 from etcd_resize.engine.admission import FALLBACK_WARNING
 from etcd_resize_cli.cloud.cloudformation.stacks import fetch_processed_template
 from etcd_resize_cli.cloud.network import networks
-from etcd_resize_cli.deployment.checks.quota import ONE_VCPU_TYPES
 from etcd_resize_cli.deployment.release_template import get_parameter_defaults
 from playground.client.account import PlaygroundError
 from playground.host import tools
@@ -193,7 +191,7 @@ class Trial(TrialContext):
             self.resources.bucket,
         )
         facts.one_vcpu_types = quotas.get_vcpus_and_memory_by_instance_type(
-            self.account.client("ec2"), chain.from_iterable(ONE_VCPU_TYPES.values())
+            self.account.client("ec2"), [capacity.ONE_VCPU_TYPE]
         )
         with self.skip_if_forbidden(Probe.SECRETS):
             # The name of a deleted secret stays reserved for a while, so each probe uses a new one.

@@ -8,7 +8,6 @@ import os
 import re
 import subprocess
 import unicodedata
-from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
@@ -31,7 +30,6 @@ from etcd_resize_cli.diagnosis.output import prefixes
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.messages import client_advice, confirmation
 from etcd_resize_cli.samconfig import files, instructions
-from etcd_resize_cli.subcommands.inputs import read_command_line
 from etcd_resize_cli.subcommands.parsers import load_subcommand
 from etcd_resize_cli.terminal.console import create_console
 from etcd_resize_cli.terminal.output import print_text, print_to_stderr
@@ -140,15 +138,6 @@ def test_shell_reads_the_words_of_an_advised_command(words: Sequence[str]) -> No
 def test_command_from_a_function_keeps_its_words(name: str) -> None:
     line = f"{format_command('etcd-resize', 'restart', name)} && etcd-resize repair"
     assert actions.parse_actions(line) == (actions.Restart((name,)), actions.REPAIR)
-
-
-@MANY_EXAMPLES
-@given(value=TEXTS, tag=st.text("aé日1 _.:/+@-", min_size=1))
-def test_corrected_command_has_the_arguments_of_the_original(value: str, tag: str) -> None:
-    arguments = build_parser().parse_args([*OPTIONS, "deploy", f"EtcdOptions={value}", f"--tag={tag}={tag}"])
-    line = show_message(read_command_line(arguments).format_with_parameters({"ClusterSize": "1"}))
-    expected = Namespace(**{**vars(arguments), "words": [*arguments.words, "ClusterSize=1"]})
-    assert build_parser().parse_args(read_with_shell(line)) == expected
 
 
 @MANY_EXAMPLES

@@ -19,6 +19,8 @@ import pytest
 from botocore import credentials
 
 from etcd_resize.aws import find_instances
+from etcd_resize_cli.cloud.network import networks
+from etcd_resize_cli.cloud.session import account_plan
 from etcd_resize_cli.deployment.checks import quota
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -357,10 +359,11 @@ def test_the_report_records_the_throughput_of_a_snapshot(seconds: int, throughpu
 
 
 def choose_layout(monkeypatch: pytest.MonkeyPatch, vcpus: int, *, is_allowed: bool | None) -> capacity.Layout:
-    smaller = quota.SmallerType("c6g.medium", is_allowed)
+    plan = {True: "paid", False: "free", None: "unknown"}[is_allowed]
     monkeypatch.setattr(quota, "check_free_plan", lambda *_: "")
     monkeypatch.setattr(quota, "read_vcpu_quota_usage", lambda *_: quota.Usage("eu-west-1", vcpus, 0, 0, 2))
-    monkeypatch.setattr(quota, "find_single_vcpu_instance_type", lambda *_: smaller)
+    monkeypatch.setattr(account_plan, "read_account_plan", lambda _: plan)
+    monkeypatch.setattr(networks, "list_zones_offering_instance_type", lambda *_: ["eu-west-1a"])
     return capacity.choose_layout(mock.Mock(), "trial-etcd")
 
 

@@ -226,8 +226,7 @@ AWS_ERROR_ADVICE = (
     Advice(
         ("instance type is not eligible for Free Tier",),
         "AWS's Free plan launches only a few instance types, such as `t4g.small`, or `t3.small` with an amd64 image."
-        " If the first deploy failed, run `etcd-resize deploy`, which prints a command that suits your account."
-        " Otherwise, set one of these as `InstanceType`, or upgrade to the paid plan.",
+        " Set one of these as `InstanceType`, or upgrade to the paid plan.",
     ),
     Advice(
         ("image is not eligible for Free Tier",),
@@ -427,8 +426,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("VcpuLimitExceeded", "more vCPU capacity than your current vCPU limit"),
-        "A `t4g.small` has two vCPUs, and a new account can have five. If the first deploy failed, run"
-        " `etcd-resize deploy`, which prints a command that suits your account, or deploy with `ClusterSize=1`."
+        "A `t4g.small` has two vCPUs, and a new account can have five. If the first deploy failed, deploy with"
+        " `ClusterSize=1`, or on the paid plan with `InstanceType=c6g.medium`."
         " If a growth failed, choose a smaller `ClusterSize`."
         " A replacement runs both instances, so replace one member at a time. Or request twice the vCPUs of the"
         " planned size: in Service Quotas, choose Amazon EC2 and **Running On-Demand Standard instances**.",

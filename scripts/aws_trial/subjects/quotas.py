@@ -1,4 +1,4 @@
-"""Probe and check the account's quotas, and the instance types that the command suggests for a low one."""
+"""Probe and check the account's quotas, and the instance type that the manual suggests for a low one."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from scripts.aws_trial.observations import CLUSTER_STACK_NAME, TrialObservations
 from scripts.aws_trial.subjects.ec2_instances import DEFAULT_VOLUME_GIB
 
 ONE_VCPU_MEMORY_MIB = 2048
-"""The memory that the command promises when it suggests an instance type with one vCPU."""
+"""The memory that the default instance type has, and that the one for a low quota needs, too."""
 
 
 def get_vcpus_and_memory_by_instance_type(ec2: Any, names: Iterable[str]) -> dict[str, tuple[int, int]]:

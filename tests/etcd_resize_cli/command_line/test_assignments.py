@@ -17,7 +17,7 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.__main__ import build_parser, main
 from etcd_resize_cli.deployment import parameters, release_template
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.subcommands.inputs import read_command_line
+from etcd_resize_cli.subcommands.replace import split_parameters_and_members
 
 SUBNETS = "SubnetIds=subnet-a,subnet-b"
 
@@ -33,15 +33,7 @@ SUBNETS = "SubnetIds=subnet-a,subnet-b"
 )
 def test_replace_tells_members_from_list_items(line: str, assignments: list[str], members: list[str]) -> None:
     arguments = build_parser().parse_args(["replace", *line.split()])
-    assert read_command_line(arguments).split_parameters_and_members() == (assignments, members)
-
-
-def test_corrected_command_replaces_the_whole_list() -> None:
-    arguments = build_parser().parse_args(["deploy", "SubnetIds=subnet-a,", "subnet-b"])
-    assert (
-        read_command_line(arguments).format_with_parameters({"SubnetIds": "c"})
-        == "etcd-resize deploy SubnetIds=c"
-    )
+    assert split_parameters_and_members(arguments) == (assignments, members)
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from etcd_resize.model.records import State
 from etcd_resize.model.specs import AGENT_VERSION
 from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
-from etcd_resize_cli.command_line.corrections import CommandLine
 from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.command_line.invocation import CommandLine
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.environment_preview import describe_kept_parameters, describe_outdated_members
@@ -124,7 +124,7 @@ def test_only_the_preview_of_an_environment_names_an_unlisted_parameter(
         response = {"Status": "FAILED", "StatusReason": "No updates are to be performed."}
         cluster.account.responses["describe_change_set"] = response
 
-    command_line = CommandLine("deploy", (), (), (), GlobalOptions(config_env=environment))
+    command_line = CommandLine("deploy", GlobalOptions(config_env=environment))
     changer = StackChanger(
         cluster.account.connect(), "etcd", create_console(), dry_run=True, command_line=command_line
     )

@@ -147,14 +147,13 @@ def test_deploy_merges_the_command_line_into_the_settings_of_the_file(
     def refuse(changer: StackChanger, requested: dict[str, str]) -> None:
         tags = {**changer.configured_tags, **changer.tags}
         deployments.append((changer.name, changer.role, tags, changer.topics, requested))
-        assert changer.command_line
-        raise CommandError(changer.command_line.format_with_parameters({"ClusterSize": "3"}))
+        raise CommandError("refused")
 
     monkeypatch.setattr("etcd_resize_cli.deployment.checks.release_change.find_stack", lambda *_: None)
     monkeypatch.setattr("etcd_resize_cli.deployment.change_sets.describe_stack", lambda *_: None)
     monkeypatch.setattr(service_roles, "choose_service_role_and_prepare_stack", refuse)
-    _, _, corrected = run("deploy --config-env prod VolumeSize=40 --tag team=core")
-    run(corrected.removeprefix("etcd-resize "))
+    run("deploy --config-env prod VolumeSize=40 --tag team=core")
+    run("deploy --config-env prod VolumeSize=40 ClusterSize=3 --tag team=core")
     options = ("etcd-prod", "arn:role", {"team": "core", "stage": "prod"}, ["arn:topic"])
     assert deployments == [(*options, {"ClusterSize": size, "VolumeSize": "40"}) for size in "53"]
 

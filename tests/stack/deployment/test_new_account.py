@@ -24,6 +24,7 @@ from playground.client.local import Playground
 from playground.client.profiles import apply_quota_profile
 from playground.load.world import World
 from playground.machines import images
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.stacks import lambda_sandbox
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
@@ -130,7 +131,7 @@ def test_quota_failure_is_explained_and_next_deploy_enlarges_volume_and_tags_end
     assert command.main(["--stack", "fresh", "why"]) == 0
     why = capsys.readouterr().out
     assert "Running On-Demand Standard instances" in why
-    assert "run etcd-resize --stack fresh deploy, which prints a command" in why
+    assert "ClusterSize=1" in why
     assert "is left. It has no snapshot" in why
     world.delete()
 
@@ -180,6 +181,26 @@ def test_first_deploy_that_aws_refuses_rolls_back_and_has_advice(
     with world.inject_fault(order, text):
         assert world.deploy(1).status == "ROLLBACK_COMPLETE"
     assert remedy in explain_last_failure(account, "refused")
+
+
+@pytest.mark.long
+def test_members_get_a_new_instance_type_one_at_a_time(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    (commands,) = read_command_blocks("docs/guides/aws-account.md")["Replace one member at a time"]
+    world = new_world(playground, "stepwise")
+    world.resize(3)
+
+    with world.inject_fault("vcpus", "8"):
+        DocShell(world, tmp_path).run_commands(commands, {"replace etcd-": "replace stepwise-"})
+
+    instance_ids = [world.get_machine(number).instance for number in (1, 2, 3)]
+    reservations = playground.client("ec2").describe_instances(InstanceIds=instance_ids)["Reservations"]
+    types = [
+        instance["InstanceType"] for reservation in reservations for instance in reservation["Instances"]
+    ]
+    assert types == ["t4g.medium"] * 3
+    assert world.has_healthy_voters(3)
 
 
 # Test that a cluster works within the quotas of a new AWS account, and under the restrictions of Lambda's sandbox.

@@ -1,8 +1,7 @@
-"""Test that the commands refuse a change that exceeds the vCPU quota or the plan, and name a command that fits."""
+"""Test that the commands refuse a change that exceeds the vCPU quota or the plan, and name a way out."""
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from typing import Any
 
@@ -10,24 +9,23 @@ import pytest
 from rich.console import Console
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize_cli import __main__ as command
 from etcd_resize_cli.cloud.cloudformation.stacks import get_stack
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.checks import preflight
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import operations
 from etcd_resize_cli.repair.lost_members import LostMembers
-from etcd_resize_cli.subcommands.inputs import read_command_line
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, Document, build_error
 from tests.support.account.services.ec2 import InstanceRecord
 from tests.support.account.terminal import CommandFailedError
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.fakes.builders.health_reports import build_health_report, build_member
 
 NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain": "off"}
 NETWORK_WORDS = " ".join(f"{name}={value}" for name, value in NETWORK.items())
 EXISTING = {**release_template.get_parameter_defaults(), **NETWORK, "ClusterSize": "3"}
-AMD64 = "/aws/service/debian/release/13/latest/amd64"
+LOW_QUOTA_PAGE = "docs/guides/aws-account.md#a-low-vcpu-quota"
 
 
 class ChangeSetRequested(Exception):
@@ -90,46 +88,22 @@ def check(account: FakeAccount, requested: Mapping[str, str], before: Mapping[st
 
 
 @pytest.mark.parametrize("start", ["deploy", "restore s3://bucket/last.db"])
-def test_a_new_stack_is_refused_before_the_upload_and_the_suggested_command_passes(start: str) -> None:
+def test_a_new_stack_is_refused_before_the_upload_and_the_parameter_from_the_page_passes(start: str) -> None:
     account, options = create_limited_account(), "--tag 'team=a b' --region eu-west-1 --profile test"
     message = refusal(account, f"etcd-resize {start} InstanceType=t4g.small {NETWORK_WORDS} {options}")
     assert account.list_requests("put_object") == []
     assert "needs 6 vCPUs, and this account's quota in eu-west-1 has 5 of 5 left" in message
-    smaller, request = suggested_commands(message)
-    assert smaller == f"etcd-resize {start} {NETWORK_WORDS} InstanceType=c6g.medium {options}"
-    assert request.endswith("--quota-code L-1216C47A --desired-value 12 --profile test")
+    assert "room for 2 new instances" in message
+    assert LOW_QUOTA_PAGE in message
+
+    (request,) = suggested_commands(message)
+    assert "--profile test" in request
+    assert request.endswith("--quota-code L-1216C47A --desired-value 12")
     with pytest.raises(ChangeSetRequested):
-        run(account, smaller)
+        run(account, f"etcd-resize {start} InstanceType=c6g.medium {NETWORK_WORDS} {options}")
 
 
-@pytest.mark.parametrize(
-    ("words", "not_offered", "ending"),
-    [
-        (f"ImageId={AMD64} InstanceType=t3.small", (), "InstanceType=c7a.medium"),
-        ("ImageId=/my/image InstanceType=t3.small", (), "InstanceType=c7a.medium"),
-        ("", ("c6g.medium",), "InstanceType=c7g.medium"),
-        ("", ("c6g.medium", "c7g.medium"), "Domain=off ClusterSize=1"),
-        ("ClusterSize=7", (), "Domain=off InstanceType=c6g.medium ClusterSize=5"),
-    ],
-)
-def test_the_suggestion_fits_the_image_the_zones_and_the_quota(
-    words: str, not_offered: tuple[str, ...], ending: str
-) -> None:
-    account = create_limited_account()
-    account.ec2.is_offered = lambda name, zone: name not in not_offered or zone != "euw1-az2"
-    smaller, _ = suggested_commands(refusal(account, f"etcd-resize deploy {NETWORK_WORDS} {words}"))
-    assert smaller.endswith(ending)
-    with pytest.raises(ChangeSetRequested):
-        run(account, smaller)
-
-
-def test_no_type_is_suggested_for_an_image_that_cannot_be_read() -> None:
-    account = create_limited_account()
-    account.responses["get_parameter"] = ACCESS_DENIED
-    assert "InstanceType" not in refusal(account, f"etcd-resize deploy {NETWORK_WORDS} ImageId=/my/image")
-
-
-def test_with_no_vcpu_left_only_the_request_is_suggested_and_it_counts_other_instances() -> None:
+def test_the_request_counts_other_instances() -> None:
     account = create_limited_account(4)
     launch_instances(account, 2, stack="other")
     (request,) = suggested_commands(refusal(account, f"etcd-resize deploy {NETWORK_WORDS}"))
@@ -160,18 +134,16 @@ def test_changes_of_a_cluster_need_room_for_their_new_instances(
         run(account, f"etcd-resize {line}")
 
 
-def test_replacing_all_members_is_offered_in_batches_that_fit() -> None:
-    account = create_limited_account(10)
+def test_the_replacements_from_the_page_need_room_for_only_one_instance() -> None:
+    (commands,) = read_command_blocks("docs/guides/aws-account.md")["Replace one member at a time"]
+    account = create_limited_account(8)
     add_stack(account)
-    add_stack(account, "etcd-2")
     launch_instances(account, 3)
-    message = refusal(account, "etcd-resize --stack etcd-2 replace --all VolumeSize=40")
-    batch, _ = suggested_commands(message)
-    assert batch == "etcd-resize replace etcd-1 etcd-2 VolumeSize=40 --stack etcd-2"
-    assert "then replace etcd-3" in message
-    with pytest.raises(ChangeSetRequested):
-        run(account, batch)
-    assert len(suggested_commands(refusal(account, "etcd-resize replace --all Members=green"))) == 1
+
+    assert LOW_QUOTA_PAGE in refusal(account, "etcd-resize replace --all InstanceType=t4g.medium")
+    for line in commands:
+        with pytest.raises(ChangeSetRequested):
+            run(account, line)
 
 
 @pytest.mark.parametrize(
@@ -252,42 +224,28 @@ def test_a_repair_or_a_restore_replaces_lost_members_whatever_the_quota_says(
     assert "Warning: replacing etcd-2 needs 2 more vCPUs" in capsys.readouterr().out
 
 
-def test_the_warning_for_sam_names_the_parameter_to_add() -> None:
+def test_the_warning_for_sam_names_the_page_and_the_request() -> None:
     (warning,) = preflight.collect_preflight_warnings(create_limited_account().connect(), "etcd", {})
-    assert "Add InstanceType=c6g.medium" in warning
+    assert LOW_QUOTA_PAGE in warning
     assert warning.endswith("--desired-value 12")
 
 
-@pytest.mark.parametrize(
-    ("quota", "words", "ending"),
-    [
-        (5, "", "Domain=off ClusterSize=1"),
-        (5, "InstanceType=c6g.medium", "InstanceType=t4g.small ClusterSize=1"),
-        (5, "InstanceType=m7g.large", "InstanceType=t4g.small ClusterSize=1"),
-        (6, "InstanceType=c6g.medium", "InstanceType=t4g.small"),
-        (None, f"ImageId={AMD64} InstanceType=c7a.medium", "InstanceType=t3.small"),
-    ],
-)
-def test_the_first_suggestion_passes_on_the_free_plan(quota: int | None, words: str, ending: str) -> None:
-    account = create_limited_account(quota, "FREE")
-    message = refusal(account, f"etcd-resize deploy {NETWORK_WORDS} {words}")
+def test_the_free_plan_is_refused_with_the_types_that_it_allows() -> None:
+    account = create_limited_account(5, "FREE")
+    message = refusal(account, f"etcd-resize deploy {NETWORK_WORDS} InstanceType=c6g.medium")
     assert account.list_requests("put_object") == []
     assert "This account is on AWS's Free plan" in message
-    assert ("no room for 3 members" in message) == (quota == 5)
-    suggestion, _ = suggested_commands(message)
-    assert suggestion.endswith(ending)
+    assert "t4g.small" in message
+
     with pytest.raises(ChangeSetRequested):
-        run(account, suggestion)
+        run(account, f"etcd-resize deploy {NETWORK_WORDS} InstanceType=t4g.small ClusterSize=1")
 
 
 @pytest.mark.parametrize("response", ["AccessDeniedException", "ResourceNotFoundException", "FUTURE_PLAN"])
-def test_an_unknown_plan_refuses_no_type_and_gets_a_suggestion_for_each_plan(response: str) -> None:
-    message = refusal(create_limited_account(5, response), f"etcd-resize deploy {NETWORK_WORDS}")
-    assert "plan is unknown" in message
-    if_paid, if_free, _ = suggested_commands(message)
-    for plan, suggestion in ((response, if_paid), ("PAID", if_paid), ("FREE", if_free)):
-        with pytest.raises(ChangeSetRequested):
-            run(create_limited_account(5, plan), suggestion)
+def test_an_unknown_plan_refuses_no_type(response: str) -> None:
+    account = create_limited_account(5, response)
+    with pytest.raises(ChangeSetRequested):
+        run(account, f"etcd-resize deploy {NETWORK_WORDS} InstanceType=c6g.medium")
 
 
 def test_a_type_that_the_plan_excludes_is_refused_before_a_replacement_needs_it() -> None:
@@ -295,28 +253,6 @@ def test_a_type_that_the_plan_excludes_is_refused_before_a_replacement_needs_it(
     with pytest.raises(CommandError, match=r"cannot launch m7g\.large"):
         check(account, excluded, EXISTING)
     assert check(account, {"ClusterSize": "1"}, EXISTING | excluded) == []
-
-
-@pytest.mark.parametrize(("quota", "is_offered"), [(8, False), (12, True)])
-def test_a_growth_is_offered_only_to_an_odd_size(quota: int, *, is_offered: bool) -> None:
-    account = create_limited_account(quota)
-    add_stack(account)
-    launch_instances(account, 3)
-    offers = [line for line in refusal(account, "etcd-resize resize 7").splitlines() if "is room" in line]
-    assert offers == (["There is room for ClusterSize=5."] if is_offered else [])
-
-
-def test_a_rebuilt_command_line_keeps_every_option() -> None:
-    typed = shlex.split(
-        "--stack a --region b --profile c restore s3://b/ Tls=off --leases keep --yes --dry-run --role-arn r --tag"
-        " a=b=c --tag InstanceType=x --notification-arn n --termination-protection off"
-    )
-    rebuilt = read_command_line(command._parse_arguments(typed)).format_with_parameters(
-        {"InstanceType": "c6g.medium"}
-    )
-    assert command._parse_arguments(shlex.split(rebuilt)[1:]) == command._parse_arguments(
-        [*typed, "InstanceType=c6g.medium"]
-    )
 
 
 @pytest.mark.parametrize(

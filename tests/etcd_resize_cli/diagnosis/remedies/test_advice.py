@@ -67,7 +67,7 @@ def test_longest_matching_row_is_returned_as_plain_text(message: str, expected: 
             "You have requested more vCPU capacity than your current vCPU limit of 1 allows (Service: Ec2)",
             "Service Quotas",
         ),
-        ("VcpuLimitExceeded", "run etcd-resize deploy, which prints a command"),
+        ("VcpuLimitExceeded", "deploy with ClusterSize=1"),
         ("resource sg-1 has a dependent object (Service: Ec2, Status Code: 400)", "Wait half an hour"),
         ("resource sg-1 has a dependent object", "a rule of another security group"),
         (
