@@ -85,8 +85,6 @@ CA_FILE = "ca.pem"
 CERTIFICATE_FILE = "member.pem"
 KEY_FILE = "member-key.pem"
 CRL_FILE = "revoked.crl"
-CRL_ETCD_KEY = "/etcd-resize/revoked"
-"""The etcd key in which releases up to 0.19 have stored a copy of the revocation list. A departing stack deletes it."""
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,6 @@ from etcd_resize.etcd.proxy_client import ProxyGateway
 from etcd_resize.model.membership import NOSPACE_ALARM, ClusterView, format_hex_id
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Clock
 from etcd_resize.model.probes.key_values import HEALTH_KEY
-from etcd_resize.model.specs import CRL_ETCD_KEY
 
 DISARM_TIMEOUT_SECONDS = 10.0
 DISARM_RETRY_INTERVAL_SECONDS = 1.0
@@ -75,14 +74,9 @@ def _warn_about_alarm(member_id: int, reason: str) -> None:
     )
 
 
-def delete_stack_keys(stack: ManagedStack) -> None:
-    """Delete the keys that the stack has written to an existing cluster, after its last member has left."""
-    tls = stack.settings.tls_settings
-    # A stack without a CA of its own shares the revocation list with the stack that has created the cluster.
-    keys = [HEALTH_KEY, *([CRL_ETCD_KEY] if tls and tls.adopted_ca_location else [])]
+def delete_health_key(stack: ManagedStack) -> None:
+    """Delete the key that the health check has written to an existing cluster, after the last member has left."""
     try:
-        gateway = stack.connect(stack.state)
-        for key in keys:
-            gateway.delete_key(key)
+        stack.connect(stack.state).delete_key(HEALTH_KEY)
     except (Refused, Retryable) as reason:
-        logger.warning("the keys %s may be left in the cluster: %s", ", ".join(keys), reason)
+        logger.warning("the key %s may be left in the cluster: %s", HEALTH_KEY, reason)
