@@ -119,7 +119,7 @@ def assert_command_refuses_but_reads(world: World, shell: DocShell, snapshot: st
     return refusal
 
 
-@pytest.mark.parametrize("number", ["0.4.0", "0.16.0", "0.19.0"])
+@pytest.mark.parametrize("number", ["0.4.0", "0.16.0", "0.20.0"])
 def test_older_stack_is_refused_and_rolls_back(
     number: str, playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
@@ -160,6 +160,8 @@ def test_stack_of_release_0_2_keeps_its_keys_through_each_step_under_the_current
     # Each command names the one before it.
     attempt_refused_update(world)
     refusal = assert_command_refuses_but_reads(world, shell, snapshot)
+    command_0_21 = install_named_command(refusal, tmp_path / "home")
+    refusal = shell.run_verbatim([f"! {command_0_21} --stack old2 deploy --yes"])
     command_0_20 = install_named_command(refusal, tmp_path / "home")
     refusal = shell.run_verbatim([f"! {command_0_20} --stack old2 deploy --yes"])
     command_0_19 = install_named_command(refusal, tmp_path / "home")
@@ -170,6 +172,7 @@ def test_stack_of_release_0_2_keeps_its_keys_through_each_step_under_the_current
     shell.run_verbatim([f"{command_0_19} --stack old2 replace --all"], answers="old2\n")
 
     update_with(command_0_20)
+    update_with(command_0_21)
     update_with("etcd-resize")
     assert "1 of 1 members are healthy" in shell.run_commands(["etcd-resize status"])
 

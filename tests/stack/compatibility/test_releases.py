@@ -16,7 +16,6 @@ from etcd_resize.etcd.client import create_client
 from etcd_resize.model.formats.serialization import from_dict, to_json
 from etcd_resize.model.records import State
 from etcd_resize.model.replacement import AutomaticRestart, Outages
-from etcd_resize.planning.access.clients import DAY_SECONDS
 from etcd_resize.planning.recovery.phases import Observation, enter_stopping
 from etcd_resize.planning.recovery.plans import SurvivingMembers
 from etcd_resize_cli.cloud.iam.roles import ROLE_STACK_NAME
@@ -154,7 +153,6 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         resources = list_instances_and_interfaces(world)
         updated = playground.deploy(stack_name, {"ClusterSize": "2"})
         assert updated.ok, updated.reason
-        assert playground.get_stack_parameters(stack_name)["RestartMembers"] == "off"  # sam keeps the value.
         assert list_instances_and_interfaces(world) == resources
         assert {"NetworkInterface", "GreenInterface"} < {path.partition("/")[2] for path in resources}
         assert (
@@ -321,18 +319,6 @@ def collect_health_metrics(world: World) -> set[str]:
     }
 
 
-def shorten_first_certificate(world: World, name: str) -> None:
-    """Record that the first certificate of an application expires in ten days."""
-    s3, bucket = world.playground.client("s3"), world.playground.get_outputs(world.stack)["SnapshotsBucket"]
-    location = {"Bucket": bucket, "Key": f"{world.stack}/stacks/{world.stack}/clients.json"}
-    registry = json.load(s3.get_object(**location)["Body"])
-
-    first = next(issued for issued in registry["certificates"] if issued["name"] == name)
-    first["expires"] = time.time() + 10 * DAY_SECONDS
-
-    s3.put_object(**location, Body=json.dumps(registry).encode())
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("stack_name", "role_options"),
@@ -347,18 +333,13 @@ def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
     stack_name: str,
     role_options: str,
 ) -> None:
-    """The last release's command creates the role and its stack, and renews a certificate that expires soon."""
+    """The last release's command creates the role and its stack."""
     playground, world = release.playground, new_world(release.playground, stack_name)
     shell, address = DocShell(world, tmp_path / "shell"), f"{stack_name}@example.com"
     released = install_released_command(release, tmp_path / "released")
     parameters = {**world.timeout_parameters, "ClusterName": stack_name, "ClusterSize": "1"}
     parameters["AlarmEmail"] = address
     has_role = bool(role_options)
-
-    # The last release's default role cannot tag a new KMS key, so its stack gets none.
-    if "--prefix" in role_options:
-        parameters |= {"SnapshotKeyArn": "off", "Tls": "off"}
-        world.tls = False
 
     if has_role:
         shell.run_verbatim([f"{released} role {role_options}"])
@@ -373,10 +354,6 @@ def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
     open_newest_link(playground, address)
     put_key(world, b"kept")
     shell.run_verbatim([f"{released} --stack {stack_name} snapshot"])
-    if world.tls:
-        for action in ("add", "renew"):
-            shell.run_verbatim([f"{released} --stack {stack_name} client {action} orders"])
-        shorten_first_certificate(world, "orders")
 
     role = (playground.describe_stack(stack_name) or {}).get("RoleARN")
     assert bool(role) == has_role
@@ -410,7 +387,6 @@ def test_documented_update_and_its_rollback_restart_no_member_and_fire_no_alarm(
         )
 
     status = " ".join(shell.run_commands(["etcd-resize status || true"]).split())
-    assert ("an older certificate that orders may still use expires in 10 days" in status) == world.tls
     assert "an older release has made" not in status
 
 
@@ -436,8 +412,7 @@ def exercise_command(shell: DocShell, world: World) -> None:
     assert "open" in states.values()
     assert "unknown" not in states.values(), checklist
 
-    refusal = shell.run_commands(["! etcd-resize logs --changes"])
-    assert "do not log their changes" in " ".join(refusal.split())
+    assert "orders" in run("logs --changes")
 
 
 @pytest.mark.long

@@ -12,6 +12,7 @@ from etcd_resize.planning.network.vpc import STACK_TAG_PREFIX
 from playground.client.local import Playground
 from playground.host.tools import ROOT
 from playground.load.world import World
+from scripts.history import list_releases
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.checkout.releases import build_release
@@ -127,8 +128,9 @@ def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """In release 0.4, the S3 endpoint is a resource of the stack, and the subnet decides on public addresses."""
-    release, release_0_19, release_0_20 = (
-        build_release(number, playground, tmp_path / number) for number in ("0.4.0", "0.19.0", "0.20.0")
+    release = build_release("0.4.0", playground, tmp_path / "0.4.0")
+    release_0_19, *later_releases = (
+        build_release(number, playground, tmp_path / number) for number in list_releases(since="0.19.0")
     )
     playground.delete_s3_endpoint()
     world = new_world(playground, "third")
@@ -139,7 +141,9 @@ def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     deployment = playground.deploy("third", parameters, template=release.template)
     assert deployment.ok, deployment.reason
 
-    for step, changes in ((release_0_19, {}), (release_0_19, {"Members": "green"}), (release_0_20, {})):
+    steps = [(release_0_19, {}), (release_0_19, {"Members": "green"})]
+    steps += [(later_release, {}) for later_release in later_releases]
+    for step, changes in steps:
         updated = playground.deploy("third", {"ClusterSize": "1", **changes}, template=step.template)
         assert updated.ok, updated.reason
 

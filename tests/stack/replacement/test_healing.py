@@ -261,7 +261,7 @@ def update_stack_without_parameter(world: World, omitted: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("prefix", ["", "former"], ids=["whole account", "prefix"])
-def test_stack_of_the_last_release_gets_restarts_only_from_an_update_that_omits_the_parameter(
+def test_restarts_stay_off_after_the_last_release_until_an_update_omits_the_parameter(
     release: BuiltRelease,
     new_world: Callable[[Playground, str], World],
     request: pytest.FixtureRequest,
@@ -278,10 +278,8 @@ def test_stack_of_the_last_release_gets_restarts_only_from_an_update_that_omits_
     shell.run_verbatim([role_command])
     request.addfinalizer(lambda: shell.run_verbatim([f"{role_command} --delete"]))
 
-    # The last release's role with a prefix cannot tag a new KMS key, so the stack gets none.
-    settings = f"ClusterName={world.stack} ClusterSize=3 StabilizationSeconds=0 SnapshotKeyArn=off Tls=off"
+    settings = f"ClusterName={world.stack} ClusterSize=3 StabilizationSeconds=0 RestartMembers=off"
     shell.run_verbatim([f"{released} --stack {world.stack} deploy --yes {settings}"])
-    world.tls = False
     machines = world.fingerprint_machines()
 
     shell.run_commands(["etcd-resize deploy --yes"])

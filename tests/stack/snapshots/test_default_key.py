@@ -123,14 +123,7 @@ def test_snapshot_of_an_update_from_the_last_release_restores_after_its_rollback
     operator = DocShell(world, tmp_path / "operator")
     operator.run_and_keep_environment([f"export AWS_SESSION_TOKEN=role/{name}-on-call"])
     settings = f"ClusterName={name} ClusterSize=2 StabilizationSeconds=0"
-
-    # The last release's role with a prefix cannot tag a new key, so an administrator allows that for the creation.
-    iam = playground.client("iam")
-    grant = {"RoleName": f"etcd-resize-{prefix}".rstrip("-"), "PolicyName": "tags-keys"}
-    statement = {"Effect": "Allow", "Action": "kms:TagResource", "Resource": "*"}
-    iam.put_role_policy(**grant, PolicyDocument=json.dumps({"Statement": [statement]}))
     operator.run_verbatim([f"{released} --stack {name} deploy --yes {settings}"])
-    iam.delete_role_policy(**grant)
     put_key(world, b"kept")
 
     # The shrink takes a snapshot before the update fails.
