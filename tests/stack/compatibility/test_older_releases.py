@@ -119,7 +119,7 @@ def assert_command_refuses_but_reads(world: World, shell: DocShell, snapshot: st
     return refusal
 
 
-@pytest.mark.parametrize("number", ["0.4.0", "0.16.0", "0.20.0"])
+@pytest.mark.parametrize("number", ["0.4.0", "0.16.0", "0.19.0"])
 def test_older_stack_is_refused_and_rolls_back(
     number: str, playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
