@@ -21,7 +21,12 @@ from etcd_resize.aws import (
     parse_tags,
     translate_aws_errors,
 )
-from etcd_resize.aws.queries import fetch_console_output, is_from_nested_stack, parse_image
+from etcd_resize.aws.queries import (
+    fetch_console_output,
+    is_from_nested_stack,
+    list_instance_sizes,
+    parse_image,
+)
 from etcd_resize.errors import RETRY_LATER_REMEDY, Forbidden, NoCapacity, Refused, Unavailable, UnusableSource
 from etcd_resize.model.aws.console import find_failure_line, find_last_line
 from etcd_resize.model.aws.denials import WITHOUT_PROTECTION, DenialHint
@@ -32,6 +37,7 @@ from etcd_resize.model.aws.instances import (
     TERMINATED,
     Ec2Status,
     ImageDescription,
+    InstanceSize,
 )
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.identity import DesiredMember
@@ -240,6 +246,11 @@ class Instances:
             status["InstanceId"]: status.get("AvailabilityZone", "")
             for status in response.get("InstanceStatuses", [])
         }
+
+    def list_sizes(self, instances: Sequence[str]) -> dict[str, InstanceSize]:
+        """Return the type and the root volume of these instances by ID. Those of a missing instance are unknown."""
+        with translate_aws_errors("look up the types and volumes of the instances"):
+            return list_instance_sizes(self._ec2, instances)
 
     def list_failed_zones(self) -> frozenset[str]:
         """Return the names of the availability zones that EC2 reports as impaired or unavailable."""

@@ -6,15 +6,15 @@ Each query takes its boto3 client as an argument, because the command creates cl
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice, takewhile
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import STACK_ID_TAG, paginate, parse_stack_parameters, parse_tags
+from etcd_resize.aws import STACK_ID_TAG, find_instances, paginate, parse_stack_parameters, parse_tags
 from etcd_resize.errors import Refused
-from etcd_resize.model.aws.instances import ImageDescription
+from etcd_resize.model.aws.instances import TERMINATED, ImageDescription, InstanceSize
 from etcd_resize.model.aws.stack_description import is_nested_stack, parse_stack_name
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.dns import DnsRecord, ZoneSummary, get_record_key, normalize_name
@@ -255,3 +255,25 @@ def read_object_range(s3: Any, uri: str, offset: int, length: int) -> bytes:
     bucket, key = parse_s3_uri(uri)
     response = s3.get_object(Bucket=bucket, Key=key, Range=f"bytes={offset}-{offset + length - 1}")
     return bytes(response["Body"].read())
+
+
+def list_instance_sizes(ec2: Any, instances: Sequence[str]) -> dict[str, InstanceSize]:
+    """Return the type and the root volume of each instance by its ID, unless EC2 lists it without that volume.
+
+    An instance that EC2 no longer lists has been terminated.
+    """
+    attached = [{"Name": "attachment.instance-id", "Values": list(instances)}]
+    volume_sizes = {
+        (attachment["InstanceId"], attachment["Device"]): volume["Size"]
+        for volume in paginate(ec2, "describe_volumes", "Volumes", Filters=attached)
+        for attachment in volume.get("Attachments", ())
+    }
+
+    sizes = dict.fromkeys(instances, InstanceSize())
+    for instance in find_instances(ec2, {"instance-id": instances}):
+        instance_id = instance["InstanceId"]
+        if volume_gib := volume_sizes.get((instance_id, instance.get("RootDeviceName"))):
+            sizes[instance_id] = InstanceSize(instance["InstanceType"], volume_gib)
+        elif instance["State"]["Name"] not in {"shutting-down", TERMINATED}:
+            del sizes[instance_id]
+    return sizes

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from etcd_resize.cloudformation.properties import Settings
+from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.options import build_option_variables, format_etcd_options
 from etcd_resize.etcd.tuning import (
@@ -75,6 +76,14 @@ def collect_user_configuration(settings: Settings) -> bytes:
     """Return ``BaseUserData`` and ``EtcdOptions`` as one text, in which the user's etcd options can be searched."""
     document = userdata.decode_user_data_and_strip_comments(settings.base_user_data)
     return document + f"\netcd {format_etcd_options(settings.etcd_options)}".encode()
+
+
+def predict_etcd_version(settings: Settings, cluster_version: str) -> str:
+    """Return the etcd release that a new member gets, or an empty string if only its instance knows that."""
+    try:
+        return choose_etcd_source(settings, cluster_version or None).version
+    except InvalidRequest:  # The validation of the UserData reports an etcd that cannot be installed.
+        return settings.version.name
 
 
 def choose_etcd_source(settings: Settings, version: str | None) -> EtcdSource:

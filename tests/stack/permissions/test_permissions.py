@@ -29,6 +29,7 @@ UNUSED_PERMISSIONS = {
     ("s3:PutObject", "/may/stacks/may/dns.json"): ONLY_AFTER_DNS_FAILURE,
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
     ("ec2:StopInstances", ""): ONLY_FOR_RECOVERY,
+    ("ec2:DescribeVolumes", ""): "only when an update changes a parameter of the members",
     ("ec2:GetConsoleOutput", ""): "only when an instance does not answer",
     (
         "ec2:ModifyNetworkInterfaceAttribute",
@@ -96,7 +97,7 @@ def assert_wildcards_only_where_unavoidable(role: Role) -> None:
     all_actions = {grant.action for grant in role.allowed if grant.resource == "*"}
     assert all_actions == {
         "cloudformation:ListStacks",
-        *("ec2:DescribeImages", "ec2:DescribeInstances", "ec2:DescribeInstanceStatus"),
+        *("ec2:DescribeImages", "ec2:DescribeInstances", "ec2:DescribeInstanceStatus", "ec2:DescribeVolumes"),
         *(action for (action, _), reason in UNUSED_PERMISSIONS.items() if reason == USED_BY_LAMBDA),
         *("kms:Decrypt", "kms:GenerateDataKey"),  # The key's own policy limits these.
     }

@@ -29,6 +29,14 @@ class Ec2Status:
 
 
 @dataclass(frozen=True)
+class InstanceSize:
+    """The type and the root volume that an instance has now. Both are empty if the instance is terminated."""
+
+    instance_type: str = ""
+    volume_gib: int = 0
+
+
+@dataclass(frozen=True)
 class ImageDescription:
     """EC2's description of a machine image."""
 

@@ -3,12 +3,14 @@
 The nested stack of each member has a replacement marker, ``blue`` or ``green``, and replaces the member when the
 marker changes. Users request a replacement by changing ``Members`` or ``Replace1`` to ``Replace7``. The stack
 requests one by setting a new ``AutomaticReplacement``. Because these are separate parameters, a deployment with the
-values from a user's parameter file does not undo an automatic replacement.
+values from a user's parameter file does not undo an automatic replacement. The markers of members that lack a changed
+value are flipped by the rule in ``member_changes``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 
 from etcd_resize.model.replacement import (
     AUTOMATIC_REPLACEMENT_PARAMETER,
@@ -33,11 +35,18 @@ def compute_next_markers(
     }
     if automatic.number > previous.last_automatic_number:
         replaced |= set(automatic.members or MEMBER_NUMBERS)
+
+    last_number = max(previous.last_automatic_number, automatic.number)
+    return flip_markers(ReplacementMarkers(previous.current, parameters, last_number), replaced)
+
+
+def flip_markers(markers: ReplacementMarkers, numbers: Collection[int]) -> ReplacementMarkers:
+    """Return the markers that replace the members with these numbers."""
     current = tuple(
-        OPPOSITE_MARKER[marker] if number in replaced else marker
-        for number, marker in enumerate(previous.current, 1)
+        OPPOSITE_MARKER[marker] if number in numbers else marker
+        for number, marker in enumerate(markers.current, 1)
     )
-    return ReplacementMarkers(current, parameters, max(previous.last_automatic_number, automatic.number))
+    return replace(markers, current=current)
 
 
 def build_replacement_parameter(

@@ -9,7 +9,7 @@ from typing import Any
 
 from etcd_resize.aws.queries import list_stack_history
 from etcd_resize.errors import Forbidden, NoCapacity, Refused, UnusableSource
-from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescription
+from etcd_resize.model.aws.instances import TERMINATED, Ec2Status, ImageDescription, InstanceSize
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.events import HistoryEntry
@@ -50,6 +50,8 @@ class FakeInstances:
     """The availability zone that the status of an instance has, unless ``zones`` names one."""
     zones: dict[str, str] = field(default_factory=dict)
     """The availability zones of the instances that a test has placed."""
+    sizes: dict[str, InstanceSize] = field(default_factory=dict)
+    """The types and the volumes of the instances that a stack has launched."""
     failed_zones: frozenset[str] = frozenset()
     has_capacity: bool = True
     broken: str = ""
@@ -117,6 +119,13 @@ class FakeInstances:
     def list_zones(self, instances: list[str]) -> dict[str, str]:
         self.raise_if_broken()
         return {instance: zone for instance, zone in self.zones.items() if instance in instances}
+
+    def list_sizes(self, instances: list[str]) -> dict[str, InstanceSize]:
+        self.raise_if_broken()
+        existing = {
+            instance: size for instance, size in self.sizes.items() if instance not in self.terminated
+        }
+        return {instance: existing.get(instance, InstanceSize()) for instance in instances}
 
     def list_failed_zones(self) -> frozenset[str]:
         self.raise_if_broken()
