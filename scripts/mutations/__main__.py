@@ -26,6 +26,7 @@ DEFAULT_MODULES = (
     "planning/recovery/fencing.py",
     "planning/recovery/phases.py",
     "planning/replacement/healing.py",
+    "planning/replacement/member_changes.py",
     "planning/safety.py",
 )
 """The decisions about quorum and data."""

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import boto3
 import pytest
+from botocore.stub import Stubber
 
 from etcd_resize.aws.ec2 import Images, Instances
-from etcd_resize.aws.queries import parse_image
+from etcd_resize.aws.queries import list_instance_sizes, parse_image
 from etcd_resize.errors import Refused
+from etcd_resize.model.aws.instances import InstanceSize
 
 
 def test_a_retirement_without_a_date_is_still_announced() -> None:
@@ -30,3 +33,31 @@ def test_an_image_without_a_creation_date_does_not_count_as_deregistered() -> No
     images._ec2.describe_images.return_value = {"Images": [{"ImageId": "ami-undated"}]}
     with pytest.raises(Refused, match="does not say when the image ami-undated was created"):
         images.get_creation_time("ami-undated")
+
+
+def test_size_of_an_instance_is_unknown_while_its_root_volume_is_not_listed() -> None:
+    def describe(instance: str, state: str = "running") -> dict[str, object]:
+        return {
+            "InstanceId": instance,
+            "InstanceType": "t4g.large",
+            "RootDeviceName": "/dev/xvda",
+            "State": {"Name": state},
+        }
+
+    volumes = [
+        {"Size": 40, "Attachments": [{"InstanceId": "i-whole", "Device": "/dev/xvda"}]},
+        {"Size": 500, "Attachments": [{"InstanceId": "i-whole", "Device": "/dev/sdf"}]},
+    ]
+    instances = [describe("i-whole"), describe("i-partial"), describe("i-ended", "terminated")]
+    ec2 = boto3.client("ec2", "eu-west-1", aws_access_key_id="unused", aws_secret_access_key="unused")
+
+    with Stubber(ec2) as stubber:
+        stubber.add_response("describe_volumes", {"Volumes": volumes})
+        stubber.add_response("describe_instances", {"Reservations": [{"Instances": instances}]})
+        sizes = list_instance_sizes(ec2, ["i-whole", "i-partial", "i-ended", "i-forgotten"])
+
+    assert sizes == {
+        "i-whole": InstanceSize("t4g.large", 40),
+        "i-ended": InstanceSize(),
+        "i-forgotten": InstanceSize(),
+    }
