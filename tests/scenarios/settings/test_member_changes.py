@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 
 from etcd_resize.errors import Forbidden
 from etcd_resize.model.aws.instances import InstanceSize
+from etcd_resize.model.records import REPLACING, RecoveryRecord
 from etcd_resize.resources.settings import member_changes
+from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.cloudformation import get_entry_instance
 from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.fakes.updates.deployment import At, Deployer
@@ -136,6 +139,17 @@ def test_update_after_a_failure_without_rollback_compares_with_the_members(
 
     assert world.send_settings_event(InstanceType="t4g.medium")["Marker1"] == "green"
     assert world.send_settings_event(InstanceType=second_type)["Marker1"] == marker
+
+
+def test_recovery_on_new_instances_is_never_refused() -> None:
+    world = FakeStack()
+    world.create_cluster(1)
+    store = world.create_services().state_store
+    state, version = store.read_state(events.STATE_PREFIX)
+    waiting = replace(state, cluster_id=0, recovery=RecoveryRecord(number=1, phase=REPLACING))
+    assert store.write_state(events.STATE_PREFIX, waiting, version)
+
+    assert world.send_settings_event(VolumeSize="19")["Marker1"] == "blue"
 
 
 def test_template_without_markers_applies_a_change_only_to_new_members() -> None:

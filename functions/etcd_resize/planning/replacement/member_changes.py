@@ -251,12 +251,11 @@ def _identify_etcd(values: Mapping[str, str]) -> _EtcdBuild:
     return _EtcdBuild(releases.extract_version_from_url(source.partition("#")[0]) or _UNKNOWN, checksum)
 
 
-def _normalize(values: Mapping[str, str], name: str) -> str | None:
-    """Return a value in a spelling that can be compared. etcd reads the periods 1, 1h and 60m alike."""
-    value = values.get(name)
-    is_period = name == "AutoCompactionRetention" and values.get("AutoCompactionMode") == "periodic"
-    if is_period and value and (hours := value.removesuffix("h")).isdigit():
-        return f"{int(hours) * 60}m"
+def _normalize(values: Mapping[str, str], name: str) -> str:
+    """Return a value in a spelling that can be compared. etcd reads the periods 1h and 60m alike."""
+    value = values.get(name, _UNKNOWN)
+    if name == "AutoCompactionRetention" and value.endswith("h"):
+        return f"{int(value.removesuffix('h')) * 60}m"
     return value
 
 

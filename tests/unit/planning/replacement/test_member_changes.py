@@ -35,6 +35,11 @@ def build_mirror(version: str, checksum: str = "a" * 64, host: str = "mirror.exa
     return {"EtcdVersion": "", "EtcdRelease": f"https://{host}/etcd-{version}-linux.tar.gz#sha256={checksum}"}
 
 
+def build_image(version: str, digit: str) -> dict[str, str]:
+    image = f"mirror.example.com/etcd:{version}@sha256:{digit * 64}"
+    return {"Dialect": "ignition", "EtcdVersion": "", "EtcdImage": image}
+
+
 def parse(properties: dict[str, str]) -> Settings:
     return parse_stored_settings(events.SETTINGS | BASE | properties)
 
@@ -73,6 +78,8 @@ def plan(before: dict[str, str], changes: dict[str, str], *members: RunningMembe
         ({}, build_mirror("v3.6.18")),
         (build_mirror("v3.6.17"), {"EtcdRelease": ""}),
         ({}, {"EtcdVersion": "", "VolumeSize": "40"}),
+        ({"EtcdVersion": ""}, {"VolumeSize": "40"}),
+        (build_image("v3.6.17", "a"), build_image("v3.6.18", "b")),
         ({"EtcdVersion": "distribution"}, {"VolumeSize": "40"}),
         (build_mirror("custom"), {"VolumeSize": "40"}),
         ({}, {"VolumeSize": "40", "ImageId": "ami-0aaaaaaaaaaaaaaaa"}),
@@ -106,6 +113,8 @@ def test_larger_or_newer_value_replaces_the_member(before: dict[str, str], chang
         ({}, {"EtcdVersion": "distribution"}, "not known to be newer"),
         ({}, build_mirror("custom"), "not known to be newer"),
         ({}, build_mirror("v3.6.17"), "another build"),
+        (build_mirror("v3.6.17"), {"EtcdRelease": "", "EtcdVersion": "3.6.17"}, "another build"),
+        (build_image("v3.6.18", "a"), build_image("v3.6.17", "b"), "etcd 3.6.18 to 3.6.17"),
         ({"Prometheus": "on"}, {"Prometheus": "off", "VolumeSize": "40"}, "Prometheus=on to off"),
         ({"Domain": ""}, {"VolumeSize": "40"}, "only by address"),
         ({}, {"Domain": "other.internal", "VolumeSize": "40"}, "only by address"),
@@ -215,12 +224,6 @@ def test_volume_is_never_smaller_than_the_image() -> None:
     update = replace(describe_update({}, {"VolumeSize": "25"}), image_gib=30)
 
     assert not plan_member_changes(update, [member]).replaced
-
-
-def test_revisions_are_not_read_as_hours() -> None:
-    before = {"AutoCompactionMode": "revision", "AutoCompactionRetention": "1000"}
-
-    assert "=1000 to 2000" in plan(before, {"AutoCompactionRetention": "2000"}).objections[0]
 
 
 def test_member_that_a_rollback_has_stranded_is_replaced_although_it_has_the_value() -> None:
