@@ -147,7 +147,8 @@ def test_client_cert_auth_stays_on_while_logins_depend_on_it(prepare: Prepare) -
     for login in ({}, LOGIN | {"EtcdPasswordSecret": "wrong"}):
         with pytest.raises(Refused, match="certificate names no user: set EtcdUser"):
             stack.send_settings_event(ClientCertAuth="off", **login)
-    assert "set ClientCertAuth=on" in stack.send_settings_event(ClientCertAuth="off", **LOGIN)["Warnings"]
+    response = stack.send_settings_event(ClientCertAuth="off", AutomaticReplacement="1-all", **LOGIN)
+    assert "set ClientCertAuth=on" in response["Warnings"]
 
 
 @pytest.mark.long

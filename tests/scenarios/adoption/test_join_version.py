@@ -123,7 +123,7 @@ def test_upgrade_of_an_own_3_4_cluster_is_refused_only_while_authentication_is_e
     with pytest.raises(Refused, match="disable authentication for the upgrade"):
         world.send_settings_event(EtcdVersion="3.5.37")
     world.etcd.root = None
-    world.send_settings_event(EtcdVersion="3.5.37")
+    world.send_settings_event(EtcdVersion="3.5.37", AutomaticReplacement="1-all")
 
 
 def test_v2_clients_are_refused_with_an_option_that_keeps_the_others() -> None:

@@ -40,6 +40,7 @@ from tests.support.fakes.services.bucket import FakeBucket
 from tests.support.fakes.services.etcd import SERVING
 from tests.support.fakes.stacks.failure_scenarios import MonitoredStack, format_problems
 from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.fakes.stacks.unapplied_values import leave_values_unapplied
 
 QUOTA_BYTES = int(ETCD_DEFAULTS["QuotaBackendBytes"])
 
@@ -235,8 +236,9 @@ def test_quota_usage_is_based_on_quota_of_each_instance(
 
 
 def test_pending_quota_increase_is_reported_when_database_is_full(world: MonitoredStack) -> None:
-    """The user raised QuotaBackendBytes without replacing the members, so etcd still refuses writes."""
-    world.send_settings_event(QuotaBackendBytes=str(QUOTA_BYTES * 2))
+    """Release 0.21 has raised QuotaBackendBytes without replacing the members, so etcd still refuses writes."""
+    with leave_values_unapplied():
+        world.send_settings_event(QuotaBackendBytes=str(QUOTA_BYTES * 2))
     assert format_problems(world.build_health_report().warnings) == ()
     world.etcd.alarms, world.etcd.size = ("NOSPACE on etcd-1",), QUOTA_BYTES
     (warning,) = format_problems(world.build_health_report().warnings)

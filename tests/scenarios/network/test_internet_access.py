@@ -23,6 +23,7 @@ DOCUMENT = b"#cloud-config\npackages: [htop]\n"
 ENCODED = base64.b64encode(DOCUMENT).decode()
 OTHER_ENCODED = base64.b64encode(b"#cloud-config\npackages: [sysstat]\n").decode()
 DOCUMENT_URI = "s3://shop-files/machines.yaml"
+REPLACE_ALL = {"Replacements": " ".join(["green", *["blue"] * 7])}
 REFUSAL = r"needs the internet \(packages:\)"
 
 
@@ -64,7 +65,7 @@ def create_cluster(**settings: str) -> FakeStack:
 
 def test_each_new_document_is_refused_but_not_the_rollback_to_one_with_the_same_download() -> None:
     world = create_cluster()
-    first = world.send_settings_event(BaseUserData=ENCODED)
+    first = world.send_settings_event(BaseUserData=ENCODED, **REPLACE_ALL)
     with pytest.raises(Refused, match=REFUSAL):
         update_defaults({}, first)
 
@@ -97,19 +98,20 @@ def test_document_in_s3_is_checked_only_when_it_is_new() -> None:
     world = create_cluster()
     world.bucket.user_documents = {DOCUMENT_URI: DOCUMENT}
     with pytest.raises(Refused, match=REFUSAL):
-        update_defaults({}, world.send_settings_event(BaseUserData=DOCUMENT_URI))
+        update_defaults({}, world.send_settings_event(BaseUserData=DOCUMENT_URI, **REPLACE_ALL))
 
+    world.resize(1)
     assert update_defaults({}, world.send_settings_event(ClusterSize="3")) == "off"
 
 
 def test_explicit_choice_and_addresses_of_the_subnet_are_accepted() -> None:
-    response = create_cluster().send_settings_event(BaseUserData=ENCODED)
+    response = create_cluster().send_settings_event(BaseUserData=ENCODED, **REPLACE_ALL)
     assert [update_defaults({}, response, choice) for choice in ("on", "off")] == ["on", "off"]
     assert update_defaults({}, response, physical_id="network/earlier/blue") == "subnet"
 
 
 def test_update_is_accepted_during_a_rollback_and_without_an_answer(aws: Mock) -> None:
-    response = create_cluster().send_settings_event(BaseUserData=ENCODED)
+    response = create_cluster().send_settings_event(BaseUserData=ENCODED, **REPLACE_ALL)
     aws.describe.return_value.status = "UPDATE_ROLLBACK_IN_PROGRESS"
     assert update_defaults({}, response) == "off"
 
@@ -123,7 +125,7 @@ def test_restored_cluster_is_checked_only_after_its_creation() -> None:
     assert not world.send_settings_event(BaseUserData=ENCODED)["NewUserData"]
 
     world.create_cluster(1)
-    assert world.send_settings_event(BaseUserData=OTHER_ENCODED)["NewUserData"]
+    assert world.send_settings_event(BaseUserData=OTHER_ENCODED, **REPLACE_ALL)["NewUserData"]
 
 
 def test_document_is_checked_in_a_creation_but_not_in_a_recovery() -> None:

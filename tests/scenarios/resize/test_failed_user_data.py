@@ -17,6 +17,7 @@ from tests.support.fakes.recovery.recovery_stacks import (
 )
 from tests.support.fakes.services.restore_source import SNAPSHOT_URI, BucketWithSnapshot
 from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.fakes.stacks.unapplied_values import leave_values_unapplied
 
 DOCUMENT = b64encode(b"#!/bin/sh\nexit 1\n").decode()
 OTHER_DOCUMENT = b64encode(b"#!/bin/sh\nexit 2\n").decode()
@@ -41,13 +42,18 @@ def create_stack_with_untried_document() -> FakeStack:
     """Create three members, and then set a document that no member runs, and that fails on each new instance."""
     world = create_damaged_stack()
     world.boot_errors = ERRORS
-    assert world.deploy(3, BaseUserData=DOCUMENT).ok
+    with leave_values_unapplied():
+        assert world.deploy(3, BaseUserData=DOCUMENT).ok
     return world
 
 
 @pytest.mark.parametrize(
     ("size", "parameters", "members"),
-    [(5, {}, "etcd-4, etcd-5"), (3, {"Replace2": "1"}, "etcd-2"), (3, REPLACE_ALL, "etcd-1, etcd-2, etcd-3")],
+    [
+        (5, {"Replace1": "1"}, "etcd-1, etcd-4, etcd-5"),
+        (3, {"Replace2": "1"}, "etcd-2"),
+        (3, REPLACE_ALL, "etcd-1, etcd-2, etcd-3"),
+    ],
 )
 @pytest.mark.parametrize("previous_document", ["", OTHER_DOCUMENT])
 def test_update_rolls_back_before_it_changes_the_cluster(
@@ -76,7 +82,8 @@ def test_creation_rolls_back() -> None:
 
 def test_failure_on_the_slowest_instance_keeps_the_others_from_joining() -> None:
     world = create_damaged_stack(1)
-    world.send_settings_event(BaseUserData=DOCUMENT)
+    with leave_values_unapplied():
+        world.send_settings_event(BaseUserData=DOCUMENT)
     members = [*world.member_entries, world.launch_member("etcd-2")]
     world.boot_errors, world.boot_seconds = ERRORS, 100.0
     members.append(world.launch_member("etcd-3"))
@@ -157,7 +164,8 @@ def test_dead_member_is_replaced() -> None:
 
 def test_rollback_brings_back_the_only_member_with_a_failed_document() -> None:
     world = create_damaged_stack()
-    assert world.deploy(4, BaseUserData=DOCUMENT).ok
+    with leave_values_unapplied():
+        assert world.deploy(4, BaseUserData=DOCUMENT).ok
     get_member_machine(world, 4).boot_errors = ERRORS
     members = world.member_entries
     world.reconcile(members[:3])
@@ -183,7 +191,7 @@ def test_new_document_is_refused_again_after_a_recovery() -> None:
     request_recovery(world, snapshot=take_fake_snapshot(world, 100))
     world.boot_errors = ERRORS
 
-    assert describe_failure("etcd-4") in world.deploy(4, BaseUserData=DOCUMENT).reason
+    assert describe_failure("etcd-3") in world.deploy(3, BaseUserData=DOCUMENT, Replace3="1").reason
 
 
 def test_restore_in_place_succeeds() -> None:
@@ -217,4 +225,4 @@ def test_creation_from_a_snapshot_succeeds_but_the_next_new_document_is_refused(
     world.create_cluster(3)
 
     assert len(world.list_member_names()) == 3
-    assert describe_failure("etcd-4") in world.deploy(4, BaseUserData=OTHER_DOCUMENT).reason
+    assert describe_failure("etcd-3") in world.deploy(3, BaseUserData=OTHER_DOCUMENT, Replace3="1").reason

@@ -155,7 +155,9 @@ def test_rollback_restores_the_settings_although_other_objects_are_unreadable(
     world = FakeStack(settings={"Tls": "on", "Domain": "old.internal"})
     world.resize(1)
     old_settings, before = dict(world.settings), world.stack().settings
-    world.send_settings_event(Domain="new.internal", QuotaBackendBytes="1073741824")
+    world.send_settings_event(
+        Domain="new.internal", QuotaBackendBytes="1073741824", AutomaticReplacement="1-all"
+    )
 
     def refuse(*_: object) -> None:
         raise Refused("AccessDenied", remedy="")

@@ -16,6 +16,7 @@ from etcd_resize.model.records import MemberRecord
 from tests.support.fakes.builders import events
 from tests.support.fakes.builders.events import STATE_PREFIX, build_event, build_member_properties
 from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.fakes.stacks.unapplied_values import leave_values_unapplied
 
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.77")
 
@@ -37,7 +38,8 @@ def test_member_of_older_release_has_defaults_of_newer_options() -> None:
     members = world.create_cluster(1)  # This member is like one from a release without MaxRequestBytes.
     world.send_settings_event(MaxRequestBytes="1572864")
     assert world.send_cluster_event(members, "first")["Outdated"] == "none"
-    world.send_settings_event(MaxRequestBytes="3145728")
+    with leave_values_unapplied():
+        world.send_settings_event(MaxRequestBytes="3145728")
     assert world.send_cluster_event(members, "second")["Outdated"] == "etcd-1 (MaxRequestBytes)"
 
 

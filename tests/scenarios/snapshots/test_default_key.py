@@ -64,6 +64,7 @@ def test_changes_of_the_key_say_what_becomes_of_the_existing_objects() -> None:
     world.resize(1)
 
     added = world.send_settings_event(SnapshotKeyArn=OWN_KEY_PLACEHOLDER)
+    world.reconcile(world.member_entries)
     removed = world.send_settings_event(SnapshotKeyArn="")
 
     assert "snapshots and logs stay readable" in added["Warnings"]

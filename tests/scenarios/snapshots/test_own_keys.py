@@ -44,7 +44,10 @@ def disable_key(world: FakeStack, key: str = KEY) -> None:
 
 
 def read_warnings(world: FakeStack, **changes: str) -> str:
-    return world.send_settings_event(Replacements=MARKERS, **changes)["Warnings"]
+    """Complete an update, and return the warnings of ``Settings``."""
+    warnings = world.send_settings_event(Replacements=MARKERS, **changes)["Warnings"]
+    world.reconcile(world.member_entries)
+    return warnings
 
 
 # --- Setting and changing a key ---

@@ -13,6 +13,7 @@ from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.services.restore_source import CHECKSUM, SNAPSHOT_URI, BucketWithSnapshot
 from tests.support.fakes.stacks.certificates import invoke_action
 from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.fakes.stacks.unapplied_values import leave_values_unapplied
 
 
 def test_kubernetes_client_blocks_turning_it_off() -> None:
@@ -28,7 +29,8 @@ def test_kubernetes_client_blocks_turning_it_off() -> None:
 def test_member_without_it_blocks_logins_by_certificate_until_it_is_replaced(parameter: str) -> None:
     world = FakeStack(settings={"Tls": "on", "ClientCertAuth": "off"})
     world.create_cluster(1)
-    world.send_settings_event(ClientCertAuth=parameter)
+    with leave_values_unapplied():
+        world.send_settings_event(ClientCertAuth=parameter)
     assert "ClientCertAuth=on" in invoke_action(world, "add", "kube", kubernetes=True)["Refused"]
     stack = world.stack()
     with pytest.raises(Refused, match="with ClientCertAuth=off, the functions need a user"):

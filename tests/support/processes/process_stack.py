@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from etcd_resize.engine.services import Attributes, Services
+from etcd_resize.model.aws.instances import InstanceSize
 from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import ManagedMember, State, StoredSettings
@@ -61,6 +62,9 @@ class ProcessStack(FakeCloudFormation):
             self.folder / desired.instance, launch, find_etcd=lambda _: self.etcd, ca_certificate=self.trusted
         )
         self._machines[str(desired)] = machine
+        self.instances.sizes[desired.instance] = InstanceSize(
+            attributes["InstanceType"], int(attributes["VolumeSize"])
+        )
         self.boot_machine(machine)
         return str(desired)
 

@@ -112,6 +112,14 @@ class Operation:
         """Run the operation once."""
         self.is_finished = self.run_command(self.choose_command_line()).exit_status == 0
 
+    def update_with_sam(self, **changes: str) -> None:
+        """Run the operation once as a stack update, without the command's checks."""
+        stack = self.cluster.stack
+        self.cluster.account.refresh_service("cloudformation")
+        stack.update(stack.parameters | changes)
+        self.transcript += filter(None, (event["ResourceStatusReason"] for event in stack.events))
+        self.is_finished = stack.status == "UPDATE_COMPLETE"
+
     def finish(self) -> None:
         """Follow the advice and repeat the operation, until that succeeds or the user's patience ends."""
         for _ in range(MAX_ADVISED_COMMANDS):

@@ -6,6 +6,7 @@ the same.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -26,6 +27,7 @@ from etcd_resize.model.aws.kms_keys import OWN_KEY_PLACEHOLDER
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.plan import Clock
+from etcd_resize.model.replacement import OPPOSITE_MARKER
 from playground.client.account import DeploymentResult
 from tests.support.fakes.builders import events
 from tests.support.fakes.services.aws import FakeImages, FakeInstances, FakeSecrets, FakeStacks
@@ -87,6 +89,10 @@ class FakeCloudFormation:
     own_snapshot_key: str = field(init=False, default="")
     """The KMS key that the functions find in their environment."""
     _property_histories: dict[str, PropertyHistory] = field(init=False, default_factory=dict)
+    _settings_attributes: Attributes = field(init=False, default_factory=dict)
+    """The last response of the resource ``Settings``."""
+    _launch_markers: dict[str, str] = field(init=False, default_factory=dict)
+    """The replacement marker that each member entry was launched with."""
 
     # --- Methods that a subclass implements ---
 
@@ -127,7 +133,8 @@ class FakeCloudFormation:
     def deploy(self, size: int, **parameters: str) -> DeploymentResult:
         """Create the stack or update its size or settings, roll back after an error, and return the outcome.
 
-        A parameter such as ``Replace2`` gives that member a new instance.
+        A parameter such as ``Replace2`` gives that member a new instance, and so does another marker in the response
+        of ``Settings``. That resource learns of the parameter only if the update changes other settings, too.
         """
         old_entries, old_settings, first_event_index = (
             self.member_entries,
@@ -135,14 +142,20 @@ class FakeCloudFormation:
             len(self.event_summaries),
         )
         state = "UPDATE" if old_entries else "CREATE"
-        replaced = [name for name in parameters if name.startswith("Replace")]
-        settings = {name: value for name, value in parameters.items() if name not in replaced}
-        unchanged = {
-            number: entry for number, entry in enumerate(old_entries, 1) if f"Replace{number}" not in replaced
-        }
+        settings = {name: value for name, value in parameters.items() if not re.fullmatch(r"Replace\d", name)}
+        named = [int(name[-1]) for name in parameters.keys() - settings.keys()]
+        if named and settings:
+            settings["Replacements"] = _switch_markers(events.SETTINGS | old_settings | settings, named)
+
+        self._record_launch_markers(old_entries)
         members: list[str] = []
         try:
             self.send_settings_event("Update" if self.digest else "Create", ClusterSize=str(size), **settings)
+            unchanged = {
+                number: entry
+                for number, entry in enumerate(old_entries, 1)
+                if number not in named and not self._has_other_marker(entry)
+            }
             members = [
                 unchanged.get(number) or self.create_member(number, old_entries)
                 for number in range(1, size + 1)
@@ -194,7 +207,21 @@ class FakeCloudFormation:
             action, SETTINGS_RESOURCE_TYPE, events.SETTINGS | self.settings, events.STATE_PREFIX
         )
         self.digest = attributes.get("Digest", self.digest)
+        self._settings_attributes = attributes
         return attributes
+
+    def _record_launch_markers(self, entries: Iterable[str]) -> None:
+        """Give the current markers to the entries that have none, such as those that a test has launched itself."""
+        for entry in entries:
+            self._launch_markers.setdefault(entry, self._get_current_marker(entry))
+
+    def _get_current_marker(self, entry: str) -> str:
+        return self._settings_attributes.get(f"Marker{get_entry_number(entry)}", "")
+
+    def _has_other_marker(self, entry: str) -> bool:
+        """Return whether ``Settings`` has changed a member's marker since the launch of its instance."""
+        launched, current = self._launch_markers[entry], self._get_current_marker(entry)
+        return bool(launched and current) and launched != current
 
     def roll_back_settings(self, settings: dict[str, str]) -> Attributes:
         """Send the event for the resource ``Settings`` that a rollback to these settings would send."""
@@ -240,7 +267,9 @@ class FakeCloudFormation:
         predecessor = get_entry_identity(old_entries[number - 1]) if number <= len(old_entries) else None
         attributes = self.send_member_event(identity, "Update" if predecessor else "Create", predecessor)
         self.event_summaries.append(f"start {number}")
-        return self.start_instance(identity, attributes)
+        entry = self.start_instance(identity, attributes)
+        self._record_launch_markers([entry])
+        return entry
 
     def send_member_event(
         self, identity: Identity, action: str = "Create", predecessor: Identity | None = None
@@ -323,6 +352,12 @@ class FakeCloudFormation:
             raise
         self.stacks.history.record_response(request, self._get_clock(), has_failed=False)
         return attributes
+
+
+def _switch_markers(settings: Mapping[str, str], numbers: Sequence[int]) -> str:
+    """Return the property ``Replacements`` with the other value for each of these members' parameters."""
+    markers = enumerate(settings["Replacements"].split())
+    return " ".join(OPPOSITE_MARKER[marker] if number in numbers else marker for number, marker in markers)
 
 
 def _build_deployment(status: str, reason: str = "") -> DeploymentResult:

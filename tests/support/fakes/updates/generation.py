@@ -7,6 +7,7 @@ from random import Random
 from typing import get_args
 
 from playground.faults.histories import parameters as shared
+from playground.faults.histories.replacements import LARGER_VALUES
 from tests.support.fakes.stacks.ageing import ORIGIN_URI
 from tests.support.fakes.updates import incidents
 from tests.support.fakes.updates.deployment import At, Incident, Phase
@@ -105,6 +106,23 @@ def draw_upgrade(_: Random, current: Mapping[str, str]) -> dict[str, str]:
     """Replace all members with those of the next minor version, if there is one."""
     newer = [version for version in ETCD_VERSIONS if version > current["EtcdVersion"]]
     return {"EtcdVersion": min(newer, default=current["EtcdVersion"]), **switch_marker(current, "Members")}
+
+
+def draw_enlargement(random: Random, current: Mapping[str, str]) -> dict[str, str]:
+    """Draw a larger value for the members, or a newer etcd, without naming a member."""
+    newer = [version for version in ETCD_VERSIONS if version > current["EtcdVersion"]]
+    values = LARGER_VALUES | {"EtcdVersion": min(newer, default=current["EtcdVersion"])}
+    name = random.choice([*values])
+    return {name: values[name]}
+
+
+def draw_failed_attempts(random: Random, current: Mapping[str, str]) -> list[dict[str, str]]:
+    """Draw the changes of the updates that fail with ``--disable-rollback``. An empty one reverts the others."""
+    attempts = [draw_enlargement(random, current)]
+    for _ in range(random.randrange(3)):
+        others = (draw_enlargement(random, current), switch_marker(current, "Members"))
+        attempts.append(random.choice((*others, {})))
+    return attempts
 
 
 def draw_domain(random: Random, current: Mapping[str, str]) -> dict[str, str]:

@@ -15,6 +15,7 @@ from typing import Any, ClassVar
 from etcd_resize.cloudformation.stored_settings import hash_properties
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.replacement import MEMBER_NUMBERS, AutomaticReplacement
+from playground.faults.histories.replacements import ReplacementLedger, StackState
 from tests.support.account.advice import follow_advice
 from tests.support.account.terminal import Terminal
 from tests.support.checkout.templates import TEMPLATE_DEFAULTS
@@ -22,7 +23,7 @@ from tests.support.fakes.builders import events
 from tests.support.fakes.durations import PROFILES, Durations, draw_durations
 from tests.support.fakes.speedups import poll_rarely
 from tests.support.fakes.stacks.ageing import AgeingBucket, AgeingInstances, pass_days
-from tests.support.fakes.stacks.cloudformation import get_entry_instance, get_entry_number
+from tests.support.fakes.stacks.cloudformation import get_entry_address, get_entry_instance, get_entry_number
 from tests.support.fakes.stacks.named_stack import NamedStack
 from tests.support.fakes.updates import checks, epilogue, generation
 from tests.support.fakes.updates.cluster import DeployedCluster
@@ -33,7 +34,14 @@ from tests.support.fakes.updates.deployment import (
     Incident,
     evaluate_stack_settings,
 )
-from tests.support.fakes.updates.incidents import DeliverLate, FailMember, Outage, RecoverMembers, RunSchedule
+from tests.support.fakes.updates.incidents import (
+    Cancel,
+    DeliverLate,
+    FailMember,
+    Outage,
+    RecoverMembers,
+    RunSchedule,
+)
 from tests.support.fakes.updates.instrumentation import add_checkpoints, watch_etcd_changes
 from tests.support.fakes.updates.invocations import SharedClock, get_current_invocation, pass_checkpoint
 
@@ -41,6 +49,9 @@ STEP_COUNT = 6
 RECOVERY_PROBABILITY = 0.6
 """How often the failed members recover before an update. Otherwise, most later updates would be refused."""
 REPETITION_PROBABILITY = 0.2
+ENLARGEMENT_PROBABILITY = 0.2
+"""How often an update that makes the members larger precedes a step."""
+DISABLED_ROLLBACK_PROBABILITY = 0.4
 RESIZE_PROBABILITY = 0.7
 """How often a resize precedes the loss of all instances. It cleans up the state that the repair would have met."""
 STEP_WEIGHTS = {"update": 16, "incident": 2, "outage": 2, "image": 1, "pause": 2}
@@ -81,6 +92,7 @@ class ResizeStateMachine:
         self.transcript = ["machine = ResizeStateMachine()"]
         self.exceptions: set[checks.StatedException] = set()
         """The stated exceptions whose causes have occurred since the stack last kept their promises."""
+        self._ledger: ReplacementLedger | None = None
 
     # --- Random sequences ---
 
@@ -93,27 +105,49 @@ class ResizeStateMachine:
                 name: TEMPLATE_DEFAULTS[name] for name in SIZING_PARAMETERS
             } | durations.build_settings()
         self.create_stack(parameters)
+        self.watch_replacements()
         if durations:
             self.slow_down(durations)
+
+        enlargements = Random(f"enlargements {seed}")  # noqa: S311
         for _ in range(STEP_COUNT):
             if self.world.etcd.down and random.random() < RECOVERY_PROBABILITY:
                 self.cause_incident(RecoverMembers())
-            (kind,) = random.choices([*STEP_WEIGHTS], [*STEP_WEIGHTS.values()])
-            if kind == "incident":
-                self.cause_incident(generation.draw_incident(random))
-            elif kind == "outage":
-                dead, hidden = (random.sample(range(5), random.choice((0, 1, 1, 2))) for _ in range(2))
-                self.run_unattended_outage(dead, hidden[1:], random.randint(1, 10), random.random() < 0.3)
-            elif kind == "pause":
-                self.pause(random.choice(epilogue.PAUSE_DAYS))
-            elif kind == "image":
-                self.publish_newer_image()
-            else:
-                self.update_stack(self._draw_changes(random), generation.draw_incidents(random))
+            if not durations and enlargements.random() < ENLARGEMENT_PROBABILITY:
+                self._run_random_enlargement(enlargements)
+            self._run_random_step(random)
+
         self.recover_and_wait_a_month()
         if random.random() < RESIZE_PROBABILITY:
             self.recover_and_resize()
         self.lose_all_instances_and_repair(epilogue.draw_total_loss(random))
+
+    def _run_random_step(self, random: Random) -> None:
+        (kind,) = random.choices([*STEP_WEIGHTS], [*STEP_WEIGHTS.values()])
+        if kind == "incident":
+            self.cause_incident(generation.draw_incident(random))
+        elif kind == "outage":
+            dead, hidden = (random.sample(range(5), random.choice((0, 1, 1, 2))) for _ in range(2))
+            self.run_unattended_outage(dead, hidden[1:], random.randint(1, 10), random.random() < 0.3)
+        elif kind == "pause":
+            self.pause(random.choice(epilogue.PAUSE_DAYS))
+        elif kind == "image":
+            self.publish_newer_image()
+        else:
+            self.update_stack(self._draw_changes(random), generation.draw_incidents(random))
+
+    def _run_random_enlargement(self, random: Random) -> None:
+        """Make the members larger. If that fails without a rollback, the user retries, reverts or rolls back."""
+        current = self.deployer.revision.parameters
+        incidents = random.choice(([], generation.draw_incidents(random)))
+        if random.random() >= DISABLED_ROLLBACK_PROBABILITY:
+            self.update_stack(generation.draw_enlargement(random, current), incidents)
+            return
+
+        attempts = generation.draw_failed_attempts(random, current)
+        changes = random.choice((*attempts, generation.draw_setting(random, current), {}))
+        rollback = [At("start", Cancel())]
+        self.update_after_failures(attempts, changes, random.choice((incidents, incidents, rollback)))
 
     def _draw_changes(self, random: Random) -> Mapping[str, str]:
         """Draw the parameters of an update. After a rollback, the user sometimes tries the same ones again."""
@@ -155,6 +189,11 @@ class ResizeStateMachine:
             self.deployer.update_stack({})
             run_maintenance_action(world.stack(), {"action": "snapshot"}, world.budget)
 
+    def watch_replacements(self) -> None:
+        """Check which members each update replaces from now on. Nobody may change an instance by hand."""
+        with self._run_step("watch_replacements"):
+            self._ledger = ReplacementLedger()
+
     def slow_down(self, durations: Durations) -> None:
         """Let the steps take this long from now on, under Lambda's time limit."""
         with self._run_step("slow_down", durations):
@@ -165,6 +204,16 @@ class ResizeStateMachine:
         """Run a whole update, and return the reason of its rollback, if any."""
         with self._run_step("update_stack", changes, incidents):
             reason = self._run_update(changes, incidents)
+            self._run_automatic_update()
+        return reason
+
+    def update_after_failures(
+        self, attempts: Sequence[Mapping[str, str]], changes: Mapping[str, str], incidents: Sequence[At] = ()
+    ) -> str:
+        """Let some updates fail with ``--disable-rollback``, and then run a whole update."""
+        with self._run_step("update_after_failures", attempts, changes, incidents):
+            self.totals["disabled rollbacks"] += len(attempts)
+            reason = self._run_update(changes, incidents, attempts)
             self._run_automatic_update()
         return reason
 
@@ -284,12 +333,18 @@ class ResizeStateMachine:
 
     # --- Updates ---
 
-    def _run_update(self, changes: Mapping[str, str], incidents: Sequence[At] = ()) -> str:
+    def _run_update(
+        self,
+        changes: Mapping[str, str],
+        incidents: Sequence[At] = (),
+        failed_attempts: Sequence[Mapping[str, str]] = (),
+    ) -> str:
         world, deployer = self.world, self.deployer
         had_failed_member, had_stopped_instance = bool(world.etcd.down), bool(world.instances.stopped)
         had_learner, world.longest_unstarted = world.etcd.members != world.etcd.voters, 0.0
         old = deployer.revision
-        reason = deployer.update_stack(changes, incidents)
+        with self._check_replacements(changes):
+            reason = deployer.update_stack(changes, incidents, failed_attempts)
         new = deployer.revision
         # A zone that a failed cleanup has left can still answer for the names.
         if new.zone_id == generation.UNUSED_ZONE_ID and not (deployer.struck or deployer.uncleaned_revisions):
@@ -397,6 +452,33 @@ class ResizeStateMachine:
             assert checks.is_reported(promise, findings), (
                 f"status does not say that {'; '.join(problems)}. It says: {findings}"
             )
+
+    @contextmanager
+    def _check_replacements(self, changes: Mapping[str, str]) -> Iterator[None]:
+        """Assert that an update replaces no member without a reason, and leaves none without a changed value."""
+        if not self._ledger:
+            yield
+            return
+
+        old = self._describe_stack()
+        versions = {instance: machine.version for instance, machine in self.world.machines.items()}
+        self._ledger.record_stack(old, versions)
+        voters = {host for voter in self.world.etcd.voters for host in voter.hosts}
+        absent = [
+            get_entry_number(entry)
+            for entry in self.deployer.revision.entries
+            if get_entry_address(entry) not in voters
+        ]
+
+        yield
+
+        violations = [*self._ledger.find_violations(old, self._describe_stack(), absent)]
+        assert not violations, "; ".join(violations)
+        self._ledger.record_attempt({**old.parameters, **changes})
+
+    def _describe_stack(self) -> StackState:
+        revision = self.deployer.revision
+        return StackState(revision.parameters, [*map(get_entry_instance, revision.entries)])
 
     def _pause_before_change(self) -> None:
         """Let the function pause between its last check and a change, and note what has happened meanwhile."""

@@ -33,11 +33,7 @@ class _ShrinkWithSam(_Shrink):
     """An update without the command's checks, so that only the functions can refuse it."""
 
     def attempt(self) -> None:
-        stack = self.cluster.stack
-        self.cluster.account.refresh_service("cloudformation")
-        stack.update(stack.parameters | {"ClusterSize": "1"})
-        self.transcript += filter(None, (event["ResourceStatusReason"] for event in stack.events))
-        self.is_finished = stack.status == "UPDATE_COMPLETE"
+        self.update_with_sam(ClusterSize="1")
 
 
 def _define_refusal(name: str, arrange: Callable[[], SweptStack]) -> SweptWorld:
