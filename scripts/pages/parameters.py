@@ -11,10 +11,14 @@ from typing import Any
 
 import yaml
 
+from etcd_resize.planning.new_members import VERSION_PARAMETERS
+from etcd_resize.planning.replacement.member_changes import COMPARED_PROPERTIES
 from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 
 PAGE_FILE, TEMPLATE_FILE = ROOT / "docs/reference/parameters.md", ROOT / "template.yaml"
+MEMBER_PARAMETERS = {*COMPARED_PROPERTIES, *VERSION_PARAMETERS, "PrometheusSecurityGroupId"}
+"""The names that the rule for changed members compares. The template derives ``Prometheus`` from the last one."""
 DOCUMENTATION_LINKS = {
     "AlarmEmail": "../guides/monitoring.md#get-the-alarms",
     "AlarmTopicArn": "../guides/monitoring.md#use-your-own-topic",
@@ -52,8 +56,8 @@ Most clusters need only the [common settings](#common-settings), because `etcd-r
 To set a parameter, pass it as in `etcd-resize deploy ClusterSize=3`, or [to `sam`](#set-a-parameter-with-sam). All
 other parameters keep their values. To make a parameter empty, write `EtcdUser=`.
 
-If a description says "Applies to new members", the running members keep the old value until you
-[replace them](../guides/replacing.md). The stack's output `Outdated` lists them.
+The members' parameters are marked with †. A change of one
+[replaces the members, or must name them](../guides/replacing.md#change-the-instance-type-or-the-disk-size).
 """
 GROUP_NOTES = {
     "Instances": """\
@@ -136,7 +140,8 @@ def _merge_numbered_rows(rows: Mapping[str, str]) -> dict[str, str]:
 
 
 def _format_name_with_link(name: str) -> str:
-    return f"[`{name}`]({DOCUMENTATION_LINKS[name]})" if name in DOCUMENTATION_LINKS else f"`{name}`"
+    text = f"[`{name}`]({DOCUMENTATION_LINKS[name]})" if name in DOCUMENTATION_LINKS else f"`{name}`"
+    return f"{text} †" if name in MEMBER_PARAMETERS else text
 
 
 def main() -> None:

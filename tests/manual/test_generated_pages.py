@@ -13,7 +13,7 @@ from etcd_resize_cli.templates import TemplateLoader
 from scripts.pages import errors, licences, parameters, patroni_steps
 from tests.support.fakes.builders.events import SETTINGS
 
-# Check that the page of parameters agrees with the template, and that the template says when a change applies.
+# Check that the page of parameters agrees with the template, and that it lists the members' parameters.
 
 
 TEMPLATE = yaml.load(parameters.TEMPLATE_FILE.read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - a safe one
@@ -37,15 +37,10 @@ def test_each_note_belongs_to_a_group() -> None:
     assert [title for title, note in parameters.GROUP_NOTES.items() if note not in page] == []
 
 
-def test_immutable_instance_settings_are_documented_as_applying_to_new_members() -> None:
-    settings = dict(parse_stored_settings(SETTINGS).launch_settings)
-    descriptions = {
-        name: parameter["Description"]
-        for name, parameter in TEMPLATE["Parameters"].items()
-        if name in settings
-    }
-    assert len(descriptions) > 10
-    assert [name for name, text in descriptions.items() if not text.endswith("Applies to new members.")] == []
+def test_each_launch_setting_but_the_image_is_listed_as_a_parameter_of_the_members() -> None:
+    settings = dict(parse_stored_settings(SETTINGS).launch_settings).keys() & TEMPLATE["Parameters"].keys()
+    assert len(settings) > 10
+    assert settings - parameters.MEMBER_PARAMETERS == {"ImageId"}
 
 
 # Test the generator of docs/reference/errors.md.

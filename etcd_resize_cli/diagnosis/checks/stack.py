@@ -12,6 +12,7 @@ from etcd_resize_cli.diagnosis.actions import (
     REPAIR,
     SNAPSHOT,
     Action,
+    Replace,
     Subcommand,
     format_actions,
     parse_actions,
@@ -65,12 +66,13 @@ def check_instance_types(situation: Situation) -> Iterator[Finding]:
     launch_types = {managed.instance: managed.launch_type for managed in situation.report.managed}
     for instance in situation.instances:
         if instance.loses_changed_type(launch_types.get(instance.id, ""), new_type):
+            replacement = Replace(parameters=(f"InstanceType={instance.instance_type}",))
+            command = format_actions([replacement], situation.options)
             yield Finding(
                 "instance",
                 f"the type of {instance.label} was changed to {instance.instance_type} outside the stack, but its"
                 f" next replacement gets {new_type}, even an automatic one",
-                f"to keep the type, deploy with InstanceType={instance.instance_type}, which applies to all new"
-                " members. Otherwise, replace the member",
+                f"to keep the type, give it to all members with {command}. Otherwise, replace the member",
                 severity=Severity.WARNING,
                 members=(instance.member,),
             )

@@ -239,7 +239,8 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("sufficient … capacity in the Availability Zone",),
-        "The zone lacks capacity for this instance type. Try again later, choose another `InstanceType`, or"
+        "The zone lacks capacity for this instance type. Try again later, choose another `InstanceType`, which"
+        " can [replace all members](../guides/replacing.md#change-the-instance-type-or-the-disk-size), or"
         " [send only the new instance to another zone](../guides/resizing.md#a-zone-has-no-capacity), which changes"
         " `SubnetIds`.",
     ),
@@ -313,7 +314,7 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("is smaller than snapshot",),
-        "The image needs a larger volume. Deploy with the `VolumeSize` that the message names.",
+        "The image needs a larger volume. Repeat the update with the `VolumeSize` that the message names.",
     ),
     Advice(
         ("InvalidKMSKey", "KMS key provided is in an incorrect state", "Client error on launch"),

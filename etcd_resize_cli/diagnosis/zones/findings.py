@@ -197,7 +197,10 @@ def diagnose_failed_zones(observed: ZoneObservations) -> list[Problem]:
 
 def _describe_growth_alternatives(situation: Situation, grown: Layout | None) -> str:
     """Return the remedy for a growth without capacity. ``grown`` is None if no other zone can take the members."""
-    remedy = f"try again later, or grow with {_suggest_instance_type(situation) or 'another InstanceType'}"
+    other_type = _suggest_instance_type(situation) or "another InstanceType"
+    remedy = (
+        f"try again later, or grow with {other_type} and switch Members, which also replaces the old members"
+    )
     if grown is None:
         return remedy
 
@@ -409,6 +412,6 @@ def find_placement_problems(layout: Layout) -> list[Problem]:
             f"{', '.join(stranded)} could not be replaced, because AWS does not offer the InstanceType"
             f" {layout.parameters.instance_type} in {', '.join(sorted(set(stranded.values())))}"
         )
-        problems.append(Problem("join", text, "deploy with another InstanceType"))
+        problems.append(Problem("join", text, "replace all members with another InstanceType"))
 
     return problems

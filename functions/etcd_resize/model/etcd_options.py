@@ -5,10 +5,12 @@ To add a parameter that sets an option of etcd:
 1. Add the option to ``ETCD_OPTIONS``. Its default must be the value that members have today: that of
    ``etcd/tuning.py``, or else etcd's own.
 2. In ``template.yaml``, declare the parameter with the same default, list it in ``ParameterGroups``, and pass it to
-   the resource ``Settings``. End its description with "Applies to new members." The tests take sample values from its
-   ``AllowedValues``, its ``MinValue`` and ``MaxValue``, or the example after "like" in its ``ConstraintDescription``.
+   the resource ``Settings``. The tests take sample values from its ``AllowedValues``, its ``MinValue`` and
+   ``MaxValue``, or the example after "like" in its ``ConstraintDescription``.
 3. Add two of its values to ``SETTING_VALUES`` in ``histories/parameters.py``, so that the generated tests change it.
 4. Run ``make parameters``, and the tests in ``tests/unit/templates``, which find the parameter by themselves.
+
+An update that changes the option must name the members, unless ``planning/replacement/member_changes.py`` allows it.
 
 For a setting that is no option of etcd, edit the package ``cloudformation`` in step 1. Add a parser to
 ``RESOURCE_SCHEMAS``, and a field to the class ``Settings``. Add a default that keeps today's behaviour to

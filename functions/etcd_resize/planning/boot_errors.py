@@ -31,7 +31,10 @@ def find_boot_warning(errors_by_member: Mapping[str, Sequence[str]]) -> Problem 
     if not failed:
         return None
 
-    remedy = f"correct BaseUserData or the cause of its failure, and replace {', '.join(failed)} ({USER_DATA_HELP})"
+    remedy = (
+        f"correct the cause, and replace {', '.join(failed)}, in the same update as any change of BaseUserData"
+        f" ({USER_DATA_HELP})"
+    )
     return Problem("user-data", describe_boot_errors(failed), remedy)
 
 

@@ -1,14 +1,14 @@
 """Decide whether a new member could join with the stack's settings, although none is being launched.
 
-Most settings apply only to new members, so a wrong value would otherwise go unnoticed until a member has to be
-replaced.
+The stack can have settings with which no member has started, so a wrong value would otherwise go unnoticed until a
+member has to be replaced.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Problem
 from etcd_resize.etcd import releases
@@ -85,10 +85,22 @@ def find_join_obstacles(member: NewMember, cluster: RunningCluster) -> list[Join
 
     The version and the quota of a stack's first members are checked when these members are created.
     """
-    obstacles = [find_architecture_obstacle(member.instance_type, member.image_architecture)]
+    obstacles = [_find_type_obstacle(member, cluster)]
     if cluster.members:
         obstacles += [_find_version_obstacle(member, cluster), _find_quota_obstacle(member, cluster)]
     return list(filter(None, obstacles))
+
+
+def _find_type_obstacle(member: NewMember, cluster: RunningCluster) -> JoinObstacle | None:
+    """Return an obstacle if the type does not fit the image. Its command names members of another type."""
+    obstacle = find_architecture_obstacle(member.instance_type, member.image_architecture)
+    if not obstacle:
+        return None
+
+    matching = obstacle.correction["InstanceType"]
+    if all(managed.launch_settings.get("InstanceType") == matching for managed in cluster.members):
+        return obstacle
+    return replace(obstacle, subcommand=("replace", "--all", f"InstanceType={matching}"))
 
 
 def _find_version_obstacle(member: NewMember, cluster: RunningCluster) -> JoinObstacle | None:
@@ -111,7 +123,9 @@ def _find_version_obstacle(member: NewMember, cluster: RunningCluster) -> JoinOb
     # Without these parameters, new members get the cluster's minor version.
     cleared = dict.fromkeys(filter(None, (parameter, "EtcdVersion")), "")
     alternative = alternative or (f"point {parameter} to etcd {working}" if parameter else "")
-    return JoinObstacle(text, VERSION_PARAMETERS, cleared, alternative=alternative)
+    # The release that takes the place of a mirror's can differ from the members' own.
+    subcommand = ("replace", "--all", *map("=".join, cleared.items())) if parameter else ()
+    return JoinObstacle(text, VERSION_PARAMETERS, cleared, subcommand, alternative)
 
 
 def _find_quota_obstacle(member: NewMember, cluster: RunningCluster) -> JoinObstacle | None:
@@ -156,7 +170,7 @@ def find_risky_options(options: Options) -> Iterator[Problem]:
         yield Problem(
             "options",
             "with strict-reconfig-check=false, etcd accepts changes of the membership that cost the quorum",
-            "remove it from EtcdOptions",
+            "replace all members without it in EtcdOptions",
         )
 
 

@@ -227,7 +227,7 @@ def describe_members_that_stay_full(
     if not (full_members and view.find_alarms(NOSPACE_ALARM)):
         return ""
     return (
-        "the database is full, and the larger QuotaBackendBytes applies only to new members, so clients cannot write"
+        "the database is full, and some members lack the larger QuotaBackendBytes, so clients cannot write"
         f" until these are replaced: {format_member_labels(full_members)}. Run etcd-resize replace --all"
     )
 
@@ -376,7 +376,8 @@ def find_volume_size_warning(volume_gib: int, image: ImageDescription) -> Proble
     if image.size <= volume_gib:
         return None
     text = f"the image needs {image.size} GiB, so new members get a volume of that size"
-    return Problem("instance", text, f"set VolumeSize={image.size}, or another ImageId")
+    remedy = f"set VolumeSize={image.size} when you next replace all members, or choose another ImageId"
+    return Problem("instance", text, remedy)
 
 
 def plan_wait_if_unsafe(verdict: Verdict) -> Wait | None:

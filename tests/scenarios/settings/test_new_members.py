@@ -21,12 +21,14 @@ from tests.support.fakes.stacks.stack import FakeStack
 
 GIB = 1024**3
 X86_IMAGE = "ami-00000000000000086"
+SWITCHED_MARKERS = {"Replacements": "green" + " blue" * 7}
+"""The property with which an update names all members."""
 MIRROR = f"https://mirror.example/etcd-v3.5.30-linux-arm64.tar.gz#sha256={'0' * 64}"
 BAD_VALUES = [
     ({"EtcdVersion": "3.5.37"}, "set EtcdVersion=3.6.17", "upgrade 3.6.17"),
     ({"EtcdVersion": "distribution"}, "set EtcdVersion=3.6.17", "deploy EtcdVersion="),
-    ({"EtcdRelease": MIRROR}, 'set EtcdRelease="", or point', "deploy EtcdRelease= EtcdVersion="),
-    ({"InstanceType": "t3.large"}, "set InstanceType=t4g.small, or", "deploy InstanceType=t4g.large"),
+    ({"EtcdRelease": MIRROR}, 'set EtcdRelease="", or point', "replace --all EtcdRelease= EtcdVersion="),
+    ({"InstanceType": "t3.large"}, "set InstanceType=t4g.small, or", "replace --all InstanceType=t4g.large"),
     (
         {"QuotaBackendBytes": str(GIB)},
         "set QuotaBackendBytes=2147483648",
@@ -81,8 +83,10 @@ def test_value_that_release_0_8_has_deployed_warns_and_is_not_refused(
     assert warnings.endswith(f". Run: etcd-resize {command} --stack etcd")
     assert [warning["command"] for warning in report_warnings(world)] == [f"etcd-resize {command}"]
     verb, *words = command.split()
-    correction = {"EtcdVersion": words[0]} if verb == "upgrade" else dict(word.split("=") for word in words)
-    assert world.send_settings_event(**correction)["Warnings"] == "none"
+    assignments = (word.split("=") for word in words if word != "--all")
+    correction = {"EtcdVersion": words[0]} if verb == "upgrade" else dict(assignments)
+    markers = SWITCHED_MARKERS if verb == "replace" else {}
+    assert world.send_settings_event(**correction, **markers)["Warnings"] == "none"
     world.resize(3)
 
 
@@ -93,7 +97,7 @@ def test_one_bad_value_cannot_replace_another(world: FakeStack) -> None:
 
 def test_image_of_another_architecture_is_refused_with_an_instance_type_that_fits(world: FakeStack) -> None:
     assert ": set InstanceType=t3.small, or set ImageId" in world.deploy(2, ImageId=X86_IMAGE).reason
-    world.resize(2, ImageId=X86_IMAGE, InstanceType="t3.small")
+    world.resize(2, ImageId=X86_IMAGE, InstanceType="t3.small", **SWITCHED_MARKERS)
 
 
 def test_new_stack_with_two_architectures_is_refused() -> None:
@@ -101,13 +105,14 @@ def test_new_stack_with_two_architectures_is_refused() -> None:
         FakeStack(settings={"InstanceType": "t3.small"})
 
 
-def test_next_minor_version_can_be_set_before_the_members_are_replaced(world: FakeStack) -> None:
-    assert world.send_settings_event(EtcdVersion="3.7.4")["Warnings"] == "none"
+def test_next_minor_version_is_no_obstacle(world: FakeStack) -> None:
+    assert world.send_settings_event(EtcdVersion="3.7.4", **SWITCHED_MARKERS)["Warnings"] == "none"
 
 
 def test_distribution_is_accepted_if_the_user_data_may_install_another_etcd(world: FakeStack) -> None:
     installs_etcd = "I2Nsb3VkLWNvbmZpZwpwYWNrYWdlczogW2V0Y2Qtc2VydmVyXQo="
-    world.resize(2, EtcdVersion="distribution", BaseUserData=installs_etcd)
+    world.send_settings_event(EtcdVersion="distribution", BaseUserData=installs_etcd, **SWITCHED_MARKERS)
+    assert world.stack().settings.version.name == "distribution"
 
 
 def test_rollback_to_a_bad_value_warns_and_is_not_refused(world: FakeStack) -> None:
@@ -117,7 +122,8 @@ def test_rollback_to_a_bad_value_warns_and_is_not_refused(world: FakeStack) -> N
 
 def test_rollback_returns_to_the_architecture_of_the_previous_image(world: FakeStack) -> None:
     world.install_error = "no space left"
-    assert not world.deploy(3, ImageId=X86_IMAGE, InstanceType="t3.small").ok
+    failed = world.deploy(3, ImageId=X86_IMAGE, InstanceType="t3.small", **SWITCHED_MARKERS)
+    assert "no space left" in failed.reason
     assert world.stack().stored_settings.architecture == "arm64"
     assert report_warnings(world) == []
 
@@ -132,20 +138,20 @@ def test_recovery_on_new_instances_is_not_refused(world: FakeStack) -> None:
 
 def test_options_are_noted_until_a_member_has_started_with_them(world: FakeStack) -> None:
     notice = "no member has started with feature-gates=Typo=true in EtcdOptions yet"
-    assert notice in world.send_settings_event(EtcdOptions="feature-gates=Typo=true")["Warnings"]
+    store_properties(world, EtcdOptions="feature-gates=Typo=true")
+    assert notice in world.send_settings_event(StabilizationSeconds="6")["Warnings"]
     ((kind, text),) = [(warning["kind"], warning["text"]) for warning in report_warnings(world)]
     assert (kind, notice in text) == ("options", True)
-    assert world.send_settings_event(ClusterSize="3", EtcdOptions="max-wals=9")["Warnings"] == "none"
-    world.resize(3)
-    assert report_warnings(world) == []
-    assert (
-        "with max-snapshots=9 in"
-        in world.send_settings_event(EtcdOptions="max-wals=9 max-snapshots=9")["Warnings"]
-    )
+
+    world.resize(2, EtcdOptions="max-wals=9", Replace1="green")
+    assert "options" not in [warning["kind"] for warning in report_warnings(world)]
+
+    store_properties(world, EtcdOptions="max-wals=9 max-snapshots=9")
+    assert "with max-snapshots=9 in" in world.send_settings_event(StabilizationSeconds="7")["Warnings"]
 
 
 def test_disabled_reconfiguration_check_is_noted_even_if_members_run_with_it(world: FakeStack) -> None:
-    world.resize(3, EtcdOptions="strict-reconfig-check=false")
+    world.resize(3, EtcdOptions="strict-reconfig-check=false", **SWITCHED_MARKERS)
     assert "that cost the quorum" in world.send_settings_event(StabilizationSeconds="6")["Warnings"]
     assert [warning["kind"] for warning in report_warnings(world)] == ["options"]
 

@@ -89,7 +89,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
         "Create and resize a cluster"
     ]
     create_output, *_ = read_code_samples("README.md", "text")
-    (resize_diff,) = read_code_samples("README.md", "diff")
+    resize_diff, _ = read_code_samples("README.md", "diff")
     ((build_example_command, *_),) = read_command_blocks("examples/README.md")["Without TLS"]
     (delete_command, delete_role_command), purge_step = read_command_blocks("README.md")["Delete the cluster"]
     (preview_commands,) = read_command_blocks("docs/guides/resizing.md")["Preview a change"]

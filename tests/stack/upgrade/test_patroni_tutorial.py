@@ -161,7 +161,7 @@ def test_patroni_keeps_its_primary_and_its_rows_from_etcd_3_4_with_v2_to_etcd_3_
     assert_cluster_works(VERSION_3_5)
 
     (shell.folder / "user-data.yaml").write_text(skip_check_document, encoding="utf-8")
-    shell.deploy(upgrade_commands, {upgrade_commands[-1].split()[-1]: pin(VERSION_3_6)})
+    shell.deploy(upgrade_commands, {upgrade_commands[-1].rpartition("=")[2]: pin(VERSION_3_6)})
     assert_cluster_works(VERSION_3_6)
     patroni.primary.run_commands(["patronictl switchover --candidate b --force"])
     patroni.replica.wait_for_role("primary")

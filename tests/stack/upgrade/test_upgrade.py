@@ -100,7 +100,7 @@ def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
 
     (desk.folder / "user-data.yaml").write_text(build_user_document(SKIP_CHECK_SETTING))
     with world.write_in_background_and_verify():
-        desk.deploy(upgrade_commands, {upgrade_commands[-1].split()[-1]: new})
+        desk.deploy(upgrade_commands, {upgrade_commands[-1].rpartition("=")[2]: new})
         assert playground.get_outputs("legacy")["EtcdVersion"] == VERSION_WITHOUT_V2_API
         desk.deploy([f"etcd-resize replace --all BaseUserData={encode_user_document()}"])
     assert "v2" not in playground.get_outputs("legacy")["Warnings"]

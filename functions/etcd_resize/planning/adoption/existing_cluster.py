@@ -208,7 +208,7 @@ def _find_smaller_quota(settings: NewMemberSettings, clients: Sequence[PortProbe
         "no-space",
         f"new members have a smaller quota than the existing ones, so the whole cluster stops accepting writes at"
         f" {settings.quota} bytes, and its database has {_get_database_size(clients)}",
-        f"set QuotaBackendBytes={advised_quota}{volume}"
+        f"set QuotaBackendBytes={advised_quota}{volume} and switch Members"
         if advised_quota > settings.quota
         else "QuotaBackendBytes is at its maximum, so compact and defragment the cluster",
     )

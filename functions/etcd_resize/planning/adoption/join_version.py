@@ -95,6 +95,6 @@ def describe_final_upgrade(cluster_version: str, own_versions: Collection[str]) 
         return ""
     return (
         f"this upgrades the cluster from etcd {cluster_version} to {known[min(known)]} for good, because no member of"
-        " the older minor version can join once the last one has left. To keep the older version, first set it in"
-        " EtcdVersion, and replace the stack's members"
+        " the older minor version can join once the last one has left. To keep the older version, first replace"
+        " the stack's members with that version in EtcdVersion"
     )

@@ -314,7 +314,13 @@ def advise_after_growth(layout: Layout, size: int, number: int, zone: str, **fie
             "c",
             "cost the quorum, run etcd-resize deploy ClusterSize=5 SubnetIds=a,b,c,a",
         ),
-        (build_layout("b", zones="b"), 5, 5, "b", "or grow with InstanceType=t4g.medium"),
+        (
+            build_layout("b", zones="b"),
+            5,
+            5,
+            "b",
+            "or grow with InstanceType=t4g.medium and switch Members, which also replaces the old members",
+        ),
     ],
 )
 def test_growth_without_capacity_moves_only_new_members(
