@@ -18,7 +18,7 @@ from tests.support.account.fake_account import FakeAccount
 from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.fakes.stacks.failure_scenarios import MonitoredStack
 from tests.support.samples import select_lines
-from tests.support.samples.incidents import connect, create_monitored_stack, run
+from tests.support.samples.incidents import connect, create_monitored_stack, omit_new_addresses, run
 
 USER_DATA = "#cloud-config\npackages: [htop]\n"
 
@@ -67,7 +67,7 @@ def create_changeable_stack() -> MonitoredStack:
 def run_change(arguments: str) -> str:
     """Change a new cluster. The output omits the duration, which on the fakes says nothing about AWS."""
     output = run(connect(create_changeable_stack()), arguments)
-    return re.sub(r"(?m)after \d+ s$", "after …", output)
+    return re.sub(r"(?m)after \d+ s$", "after …", omit_new_addresses(output))
 
 
 def show_resize() -> str:

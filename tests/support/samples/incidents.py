@@ -81,6 +81,11 @@ def run(account: FakeAccount, arguments: str, *, exit_status: int = 0) -> str:
     return terminal.output
 
 
+def omit_new_addresses(output: str) -> str:
+    """Cut off the new endpoints after an update. The fake stack has no DNS names, unlike those of the manual."""
+    return output.partition("The addresses have changed.")[0]
+
+
 def read_findings(account: FakeAccount, *patterns: str) -> str:
     """Return the headline of ``status``, and its lines that match a pattern."""
     return select_lines(
@@ -112,7 +117,8 @@ def show_move_to_another_zone() -> str:
     """Move a member. The fake account is in eu-west-1, and the page's examples are in us-east-1."""
     world = create_stack(3)
     world.set_power(get_instance(world, 2), is_powered=False)
-    return run(connect(world), "replace etcd-2 --zone eu-west-1c").replace("eu-west-1", "us-east-1")
+    output = run(connect(world), "replace etcd-2 --zone eu-west-1c")
+    return omit_new_addresses(output).replace("eu-west-1", "us-east-1")
 
 
 def show_broken_network() -> str:
