@@ -23,23 +23,26 @@ from etcd_resize_cli.cloud.iam import roles
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.deployment import hcl, release_template, replacement
+from etcd_resize_cli.deployment.member_changes import Prediction
 from etcd_resize_cli.deployment.messages import risks
-from etcd_resize_cli.deployment.messages.change_set_summary import NEW_MEMBER_ONLY_PARAMETERS
 from etcd_resize_cli.stack_parameters import HIDDEN_VALUE, SECRET_PARAMETERS
 
 INTERNAL_PARAMETERS = {AUTOMATIC_REPLACEMENT_PARAMETER, roles.PREFIX_PARAMETER, hcl.MANAGED_BY_PARAMETER}
 """The parameters that only the command or the stack sets."""
 
 
-def describe_remaining_differences(account: Account, stack: Stack, requested: Mapping[str, str]) -> list[str]:
+def describe_remaining_differences(
+    account: Account, stack: Stack, requested: Mapping[str, str], prediction: Prediction
+) -> list[str]:
     """Return the preview's lines on what a deployment of the ``requested`` parameters leaves as it is."""
     get_state = start_read(replacement.try_read_state, account, stack)
     image = image_parameter.fetch_next_image(account, stack, requested)
 
-    return [
-        *describe_kept_parameters(stack, requested),
-        describe_outdated_members(stack, requested, get_state(), image),
-    ]
+    if prediction.is_certain:
+        outdated = describe_outdated_members(stack, prediction.add_markers(requested), get_state(), image)
+    else:
+        outdated = _describe_possibly_outdated_members(stack, requested)
+    return [*describe_kept_parameters(stack, requested), outdated]
 
 
 def describe_kept_parameters(stack: Stack, listed: Collection[str]) -> Iterator[str]:
@@ -112,19 +115,15 @@ def _describe_possibly_outdated_members(stack: Stack, requested: Mapping[str, st
     """Say what the parameters and the stack's outputs show if the members' settings cannot be compared."""
     sentences = ["This preview cannot compare the members' settings with the new ones."]
 
-    changed = [
-        name
-        for name, value in requested.items()
-        if name in NEW_MEMBER_ONLY_PARAMETERS and value != stack.parameters.get(name, value)
-    ]
-    if changed:
-        sentences.append(f"The running members keep their {', '.join(changed)}.")
+    changes_image = (stack.parameters | requested).image_parameter != stack.parameters.image_parameter
+    if changes_image:
+        sentences.append("Only new members get the new ImageId.")
 
     outdated = stack.outputs.get("Outdated", "none")
     if outdated != "none":
         sentences.append(f"These members already run with old settings: {outdated}.")
 
-    if changed or outdated != "none":
+    if changes_image or outdated != "none":
         sentences.append(_advise_replacement(stack))
     return " ".join(sentences)
 

@@ -328,7 +328,7 @@ def test_failed_nested_stack_is_not_created_again_outside_its_parent() -> None:
     [
         ("resize 2", {"ClusterSize": "2"}),
         ("resize 2 --dry-run", {"ClusterSize": "2"}),
-        ("deploy VolumeSize=40", {"VolumeSize": "40"}),
+        ("deploy StabilizationSeconds=7", {"StabilizationSeconds": "7"}),
         ("replace --all VolumeSize=40", {"VolumeSize": "40"}),
         ("upgrade 3.5.37", {"EtcdVersion": "3.5.37"}),
     ],

@@ -72,6 +72,7 @@ _READ_ONLY_GRANTS = (
     ),
     Grant("get the health report", "lambda:InvokeFunction", (f"{FUNCTION}-health",)),
     Grant("look up the instances", "ec2:DescribeInstances"),
+    Grant("look up the volumes", "ec2:DescribeVolumes"),
     Grant(
         "check the network and its availability zones",
         "ec2:DescribeAvailabilityZones ec2:DescribeInstanceTypeOfferings ec2:DescribeRouteTables ec2:DescribeSubnets"
@@ -162,7 +163,7 @@ _ON_CALL_GRANTS = (
         "ec2:AuthorizeSecurityGroupEgress ec2:AuthorizeSecurityGroupIngress",
         condition={"StringLike": {"aws:ResourceTag/aws:cloudformation:stack-name": STACK_NAMES}},
     ),
-    Grant("look up the volumes and network interfaces", "ec2:DescribeNetworkInterfaces ec2:DescribeVolumes"),
+    Grant("look up the network interfaces", "ec2:DescribeNetworkInterfaces"),
     Grant(
         "delete an orphaned network interface, or enlarge a volume",
         "ec2:DeleteNetworkInterface ec2:ModifyVolume",

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from etcd_resize.model.aws.kms_keys import SNAPSHOT_KEY_PARAMETER, describe_key_changes
-from etcd_resize.model.etcd_options import ETCD_DEFAULTS, LAUNCH_SETTING_DEFAULTS
 from etcd_resize_cli.cloud.cloudformation.snapshot_keys import (
     NO_KEY,
     SNAPSHOT_KEY_NAME,
@@ -27,11 +26,6 @@ GIB = 1024**3
 LAYER_TYPE = "AWS::Lambda::LayerVersion"
 LAYER_HASH_PATTERN = re.compile(r"[0-9a-f]{10}$")
 """The end of a layer's logical ID. SAM derives it from the properties, which include the place of the upload."""
-NEW_MEMBER_ONLY_PARAMETERS = {
-    *("ImageId", "InstanceType", "VolumeSize", "Dialect", "BaseUserData", "PrometheusSecurityGroupId"),
-    *("EtcdVersion", "EtcdRelease", "EtcdImage", *ETCD_DEFAULTS, *LAUNCH_SETTING_DEFAULTS),
-}
-"""The parameters that apply only to new members. Running members keep their old values."""
 
 
 def predict_key_after_changes(
@@ -50,20 +44,24 @@ def summarize_changes(
     changes: Sequence[ResourceChange],
     absent: Collection[str] = (),
     keys: tuple[EffectiveKey, EffectiveKey] = (NO_KEY, NO_KEY),
+    *,
+    unnamed: Collection[int] = (),
+    is_certain: bool = True,
 ) -> Iterator[str]:
     """Yield lines that describe the changes to members, parameters and other resources.
 
     ``before`` holds the current parameters, and is empty for a new stack. ``absent`` names the stack's members that
     etcd does not list, as after a removal by hand. ``keys`` are the snapshots' keys before and after the change.
+    ``unnamed`` are the numbers of the members that a changed parameter replaces, or without ``is_certain`` may replace.
     """
-    yield from _describe_member_changes(before, after, changes, absent) or [
+    yield from _describe_member_changes(before, after, changes, absent, unnamed, is_certain=is_certain) or [
         "no member joins, leaves or is replaced"
     ]
     if before and before.trusted_ca_numbers != after.trusted_ca_numbers:
         yield "restarted, one after the other: the etcd of each member, to load the new certificate authorities"
 
     for name in sorted(name for name in after if before and before.get(name) != after[name]):
-        scope_note = ", for new members only" if name in NEW_MEMBER_ONLY_PARAMETERS else ""
+        scope_note = ", for new members only" if name == "ImageId" else ""
         yield f"{name}: {_format_value(before, name)} → {_format_value(after, name)}{scope_note}"
 
     old_key, new_key = (
@@ -216,6 +214,9 @@ def _describe_member_changes(
     after: StackParameters,
     changes: Sequence[ResourceChange],
     absent: Collection[str],
+    unnamed: Collection[int],
+    *,
+    is_certain: bool,
 ) -> list[str]:
     """Return lines that name the members which join, rejoin, leave or are replaced."""
     actions = {
@@ -224,6 +225,8 @@ def _describe_member_changes(
         if (match := MEMBER_LOGICAL_ID_PATTERN.fullmatch(change["LogicalResourceId"]))
     }
     replaced_numbers = find_replaced_member_numbers(before, after, actions)
+    if is_certain:
+        replaced_numbers += unnamed
 
     numbers_by_change = {
         "joining": [number for number, action in actions.items() if action == "Add"],
@@ -231,6 +234,7 @@ def _describe_member_changes(
         "replaced": [
             number for number, action in actions.items() if action == "Modify" and number in replaced_numbers
         ],
+        "may be replaced": [number for number in unnamed if number not in replaced_numbers],
     }
 
     # Any change of the members reconciles the whole cluster with the stack.

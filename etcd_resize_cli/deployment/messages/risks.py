@@ -9,7 +9,6 @@ from etcd_resize.model.formats.versions import parse_minor_version
 from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import ADVERTISED_NAME
-from etcd_resize.model.urls import is_ip_address, parse_host
 from etcd_resize.planning.health.comparison import SPLIT_HELP
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.deployment.messages.change_set_summary import find_replaced_member_numbers
@@ -99,13 +98,13 @@ def describe_upgrade_risk(stack: Stack, version: str) -> Iterator[str]:
 
 def replaces_all_members(stack: Stack, requested: Mapping[str, str]) -> bool:
     """Return whether an update to the ``requested`` parameters keeps none of the stack's current members."""
-    return 0 < len(list_replaced_members(stack, requested)) == len(_list_staying_numbers(stack, requested))
+    return 0 < len(list_replaced_members(stack, requested)) == len(list_staying_numbers(stack, requested))
 
 
 def list_replaced_members(stack: Stack, requested: Mapping[str, str]) -> list[str]:
     """Return the names of the members that get a new instance in an update to the ``requested`` parameters."""
     after = stack.parameters | requested
-    staying = _list_staying_numbers(stack, requested)
+    staying = list_staying_numbers(stack, requested)
     numbers = find_replaced_member_numbers(stack.parameters, after, staying) if staying else []
     return list(map(stack.parameters.format_member_name, numbers))
 
@@ -113,11 +112,11 @@ def list_replaced_members(stack: Stack, requested: Mapping[str, str]) -> list[st
 def list_kept_members(stack: Stack, requested: Mapping[str, str]) -> list[str]:
     """Return the names of the members that keep their instance in an update to the ``requested`` parameters."""
     replaced = list_replaced_members(stack, requested)
-    staying = map(stack.parameters.format_member_name, _list_staying_numbers(stack, requested))
+    staying = map(stack.parameters.format_member_name, list_staying_numbers(stack, requested))
     return [name for name in staying if name not in replaced]
 
 
-def _list_staying_numbers(stack: Stack, requested: Mapping[str, str]) -> range:
+def list_staying_numbers(stack: Stack, requested: Mapping[str, str]) -> range:
     """Return the numbers of the members that the stack has before and after an update, or none for an invalid size."""
     before = stack.parameters
     after = stack.parameters | requested
@@ -144,6 +143,28 @@ def describe_type_risk(
             )
 
 
+def describe_address_risk(stack: Stack, state: State | None) -> Iterator[str]:
+    """Yield a description if the replacement of all members changes every address that the clients have."""
+    if stack.clients_have_addresses and not (state and state.external_endpoints):
+        yield (
+            "The clients have the members' IP addresses, and all of these change. Each client loses etcd until you"
+            " give it the new ClientEndpoints."
+        )
+
+
+def describe_refresh_risk(
+    before: StackParameters, after: StackParameters, *, clients_have_addresses: bool = False
+) -> Iterator[str]:
+    """Yield a description if a change lets ``RefreshDays`` replace members that clients know only by address."""
+    is_changed = any(before.get(name) != after.get(name) for name in ("RefreshDays", "Domain"))
+    has_addresses = clients_have_addresses or after.get("Domain") == "off"
+    if is_changed and after.refreshes_members and has_addresses:
+        yield (
+            "With RefreshDays, the stack replaces all members by itself, which changes their IP addresses. Each"
+            " client that has these addresses then loses etcd until you give it the new ClientEndpoints."
+        )
+
+
 def describe_discovery_risk(stack: Stack, requested: Mapping[str, str], state: State | None) -> Iterator[str]:
     """Yield a description if none of the URLs that the members advertise may outlive the replacement of all members.
 
@@ -153,14 +174,13 @@ def describe_discovery_risk(stack: Stack, requested: Mapping[str, str], state: S
         return  # The members outside the stack stay.
 
     domain = (stack.parameters | requested).resolve_domain(stack.name)
-    endpoints = stack.outputs.get("ClientEndpoints", "")
     if (
         not domain
         or domain != stack.parameters.resolve_domain(stack.name)
         or (state and all(member.launch_settings[ADVERTISED_NAME] != domain for member in state.members))
     ):
         cause = "advertise no DNS name that outlives them"
-    elif endpoints and all(is_ip_address(parse_host(url)) for url in endpoints.split(",")):
+    elif stack.clients_have_addresses:
         cause = f"advertise {domain}, but ClientEndpoints has addresses because clients cannot use that name"
     elif state is None:
         cause = "may advertise no DNS name that outlives them"

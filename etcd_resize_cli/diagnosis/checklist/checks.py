@@ -48,6 +48,13 @@ OWN_TOPIC_PAGE = "docs/guides/monitoring.md#use-your-own-topic"
 NEW_REQUEST_PAGE = "docs/guides/monitoring.md#get-a-new-request"
 HEALTH_SCHEDULE = "etcd-health$"
 """Matches the name of the rule that runs the health function, after the stack's name."""
+HEALING_WARNING = (
+    " Your clients have IP addresses, so they need the new ClientEndpoints after each replacement."
+)
+PATCHING_WARNING = (
+    " Your clients have IP addresses, and a replacement of all members changes each of them. The clients then lose"
+    " etcd until they get the new ClientEndpoints."
+)
 
 
 def build_checklist(facts: Facts) -> Checklist:
@@ -316,26 +323,26 @@ def describe_authentication(facts: Facts) -> Item:
 def describe_replacement(facts: Facts) -> Item:
     """Describe the choice of replacing dead members automatically."""
     parameters = facts.situation.parameters
+    warning = HEALING_WARNING if facts.clients_have_addresses else ""
     if parameters.heals_members:
-        return Item(
-            ItemState.CHOICE,
-            f"The stack replaces a dead member after {parameters['HealAfterMinutes']} minutes.",
-        )
+        text = f"The stack replaces a dead member after {parameters['HealAfterMinutes']} minutes.{warning}"
+        return Item(ItemState.CHOICE, text)
 
-    text = "You replace dead members yourself. With HealAfterMinutes, the stack does that."
+    text = f"You replace dead members yourself. With HealAfterMinutes, the stack does that.{warning}"
     return Item(ItemState.CHOICE, text, page="docs/guides/replacing.md#replace-dead-members-automatically")
 
 
 def describe_patching(facts: Facts) -> Item:
     """Describe the choice of replacing the members automatically if their image is old."""
     parameters = facts.situation.parameters
+    warning = PATCHING_WARNING if facts.clients_have_addresses else ""
     if parameters.refreshes_members:
         text = (
             f"The stack replaces the members if their image is older than {parameters['RefreshDays']} days."
         )
-        return Item(ItemState.CHOICE, text)
+        return Item(ItemState.CHOICE, text + warning)
 
-    text = "You patch the operating system yourself. With RefreshDays, the stack does that."
+    text = f"You patch the operating system yourself. With RefreshDays, the stack does that.{warning}"
     return Item(ItemState.CHOICE, text, page="docs/guides/replacing.md#patch-the-operating-system")
 
 

@@ -24,6 +24,8 @@ class Facts:
     """Whether the top-level stack has termination protection."""
     is_other_release: bool = False
     """Whether the stack may have another release than the one that ``etcd-resize deploy`` installs."""
+    clients_have_addresses: bool = False
+    """Whether clients are known to reach the members by their IP addresses, and not by DNS names."""
 
     @property
     def is_nested(self) -> bool:

@@ -35,6 +35,7 @@ def collect_facts(account: Account, stack: Stack, observe_situation: Callable[[]
         alarm_actions=get_alarm_actions(),
         is_protected=get_protection(),
         is_other_release=identified.release != releases.get_release(release_files.load_template()),
+        clients_have_addresses=stack.clients_have_addresses,
     )
 
 

@@ -101,10 +101,12 @@ def test_newer_image_makes_the_members_outdated(state: State) -> None:
 
 @pytest.mark.parametrize(("has_state", "image"), [(False, IMAGE), (True, "")])
 def test_unknown_settings_do_not_count_as_current(state: State, image: str, *, has_state: bool) -> None:
-    line = describe_outdated_members(build_stack(), LARGER_TYPE, state if has_state else None, image)
+    line = describe_outdated_members(
+        build_stack(), {"ImageId": "/etcd/image"}, state if has_state else None, image
+    )
 
     assert line.startswith("This preview cannot compare")
-    assert line.endswith(f"The running members keep their InstanceType. {REMEDY}")
+    assert line.endswith(f"Only new members get the new ImageId. {REMEDY}")
 
 
 @pytest.mark.parametrize("has_changes", [True, False])

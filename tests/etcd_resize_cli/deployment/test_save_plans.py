@@ -73,25 +73,25 @@ def edit_file_during_run(account: FakeAccount, *environments: str) -> None:
 def test_deployment_of_one_environment_saves_only_its_arguments_in_the_other(
     cluster: SimulatedCluster,
 ) -> None:
-    other = format_environment("other", f'{PROOF}tags = ["team=b"]\n', VolumeSize="40")
-    chosen = format_environment("ci", f'{PROOF}tags = ["team=a"]\n', VolumeSize="30")
+    other = format_environment("other", f'{PROOF}tags = ["team=b"]\n', StabilizationSeconds="8")
+    chosen = format_environment("ci", f'{PROOF}tags = ["team=a"]\n', StabilizationSeconds="7")
     write_file(chosen, other)
 
     run(cluster.account, "deploy --config-env ci ClusterSize=2")
 
-    assert cluster.stack.parameters["VolumeSize"] == "30"
+    assert cluster.stack.parameters["StabilizationSeconds"] == "7"
     assert {"Key": "team", "Value": "a"} in cluster.stack.details["Tags"]
-    assert read_parameters("other") == {"VolumeSize": "40", "ClusterSize": "2"}
+    assert read_parameters("other") == {"StabilizationSeconds": "8", "ClusterSize": "2"}
     assert "team=b" in FILE.read_text(encoding="utf-8")
 
 
 def test_deployment_of_an_environment_keeps_an_edit_that_is_made_meanwhile(cluster: SimulatedCluster) -> None:
-    write_file(format_environment(VolumeSize="30"))
-    cluster.stack.after_status_change = lambda: write_file(format_environment(VolumeSize="50"))
+    write_file(format_environment(StabilizationSeconds="7"))
+    cluster.stack.after_status_change = lambda: write_file(format_environment(StabilizationSeconds="9"))
 
     run(cluster.account, "deploy --config-env default")
 
-    assert read_parameters() == {"VolumeSize": "50"}
+    assert read_parameters() == {"StabilizationSeconds": "9"}
 
 
 @pytest.mark.parametrize(("edited", "shown"), [({"ClusterSize": "5"}, "5"), ({}, "unset")])

@@ -71,7 +71,7 @@ def save(parameters: dict[str, str], tags: dict[str, str] | None = None) -> Save
     ("line", "added", "names"),
     [
         ("resize 2", {"ClusterSize": "2"}, "ClusterSize 1 → 2"),
-        ("deploy VolumeSize=30", {"VolumeSize": "30"}, "VolumeSize unset → 30"),
+        ("deploy StabilizationSeconds=7", {"StabilizationSeconds": "7"}, "StabilizationSeconds unset → 7"),
         ("replace --all VolumeSize=40", {"VolumeSize": "40"}, "VolumeSize unset → 40"),
         ("resize 1 --tag team=a", {}, "the tag team unset → a"),
     ],
@@ -187,10 +187,10 @@ def test_each_environment_of_the_stack_is_edited(cluster: SimulatedCluster) -> N
 def test_environment_of_another_stack_in_the_same_vpc_gains_no_parameter(cluster: SimulatedCluster) -> None:
     write_environment(f'{LISTED}[dev.deploy.parameters]\nstack_name = "etcd-dev"\n{LISTED}')
 
-    run(cluster, "deploy VolumeSize=30")
+    run(cluster, "deploy StabilizationSeconds=7")
 
-    assert read_parameters()["VolumeSize"] == "30"
-    assert "VolumeSize" not in read_parameters("dev")
+    assert read_parameters()["StabilizationSeconds"] == "7"
+    assert "StabilizationSeconds" not in read_parameters("dev")
 
 
 def test_empty_vpc_proves_no_environment(cluster: SimulatedCluster) -> None:

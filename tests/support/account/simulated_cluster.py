@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_resize.change_log import handle_and_log_changes
+from etcd_resize.cloudformation.response import derive_client_endpoints
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
@@ -141,12 +142,16 @@ class SimulatedCluster:
 
     def _build_outputs(self) -> dict[str, str]:
         numbers = map(get_entry_number, self.world.member_entries)
-        response = dict(self.world.bucket.states[events.STATE_PREFIX][0].response)
+        state = self.world.bucket.states[events.STATE_PREFIX][0]
+        response = dict(state.response)
+        settings = events.SETTINGS | self.world.settings
         return {
             "Provider": events.FUNCTION_ARN,
             "SnapshotsBucket": "bucket",
             "ReplaceOne": " ".join(f"Replace{number}=green" for number in numbers),
-            "ClientEndpoints": response.get("Endpoints", ""),
+            "ClientEndpoints": derive_client_endpoints(
+                state, settings["Domain"], tls=settings["Tls"] != "off"
+            ),
             "EtcdVersion": response.get("Version", ""),
             "MemberList": response.get("MemberList", ""),
         }

@@ -64,6 +64,9 @@ class _SimulatedInstance(InstanceRecord):
             self.finish_start()
 
         instances = self.world.instances
+        if size := instances.sizes.get(self.id):
+            self.volume_gib = size.volume_gib
+
         if self.id in instances.terminated:
             self.state = "terminated"
         elif self.state != "pending":

@@ -45,7 +45,7 @@ def test_other_architecture_is_refused_before_any_change_set(
 @pytest.mark.parametrize(
     ("present_type", "assignments"),
     [
-        ("t4g.small", f"InstanceType=t3.small ImageId={AMD64}"),
+        ("t4g.small", f"InstanceType=t3.small ImageId={AMD64} Members=green"),
         ("t3.small", "StabilizationSeconds=7"),
         ("t3.small", "ImageId=/my/image"),
         ("t3.small", "InstanceType=t4g.small"),

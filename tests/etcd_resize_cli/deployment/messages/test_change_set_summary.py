@@ -9,7 +9,6 @@ import pytest
 from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment.messages.change_set_summary import (
     LAYER_TYPE,
-    NEW_MEMBER_ONLY_PARAMETERS,
     estimate_cost,
     summarize_changes,
 )
@@ -89,9 +88,9 @@ MEMBER_CHANGES = [build_resource_change(f"Member{number}") for number in (1, 2, 
             ["replaced: orders-2", "SubnetIds: subnet-a,subnet-b → subnet-a,subnet-c"],
         ),
         (
-            {"VolumeSize": "40"},
+            {"ImageId": "/etcd/image"},
             [],
-            ["no member joins, leaves or is replaced", "VolumeSize: 20 → 40, for new members only"],
+            ["no member joins, leaves or is replaced", "ImageId: none → /etcd/image, for new members only"],
         ),
         (
             {},
@@ -136,14 +135,6 @@ def test_the_summary_of_a_new_stack_has_only_its_members() -> None:
     assert [*summarize_changes(StackParameters(), CURRENT_PARAMETERS, changes)] == ["joining: orders-1"]
 
 
-def test_the_preview_and_the_template_agree_on_what_applies_to_new_members() -> None:
-    declared = release_files.load_template()["Parameters"]
-    described = {
-        name for name in declared if "Applies to new members" in declared[name].get("Description", "")
-    }
-    assert described == NEW_MEMBER_ONLY_PARAMETERS & declared.keys()
-
-
 def estimate_change(**changes: str) -> tuple[str, list[float]]:
     """Return the preview's line about the price of a change, and the amounts in that line."""
     templates = release_files.load_template(), release_files.load_template("watch.yaml")
@@ -185,4 +176,4 @@ def test_preview_hides_a_value_that_can_hold_a_secret() -> None:
 
     lines = summarize_changes(before, before | {"BaseUserData": "c2VjcmV0"}, [])
 
-    assert "BaseUserData: empty → (value hidden), for new members only" in lines
+    assert "BaseUserData: empty → (value hidden)" in lines

@@ -11,7 +11,7 @@ from tests.support.account.fake_account import FakeAccount
 BOUNDARY = "arn:aws:iam::000000000000:policy/etcd-resize-functions"
 ROLE_ARN = "arn:aws:iam::000000000000:role/etcd-resize"
 LINES = [
-    "deploy --yes VolumeSize=40",
+    "deploy --yes StabilizationSeconds=7",
     "deploy --dry-run",
     "resize 2 --yes",
     "replace --all --yes",

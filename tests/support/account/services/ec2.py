@@ -13,6 +13,7 @@ from tests.support.account.services.vpc import VPC_ID, VpcService, apply_filters
 from tests.support.fakes.builders.events import build_nested_stack_id
 
 FREE_TYPES = ("t3.small", "t4g.micro", "t4g.small")
+ROOT_DEVICE = "/dev/xvda"
 
 
 @dataclass
@@ -28,6 +29,7 @@ class InstanceRecord:
     is_protected: bool = True
     """Whether it has termination protection."""
     has_stop_protection: bool = True
+    volume_gib: int = 20
     user_data: bytes = b""
     tags: dict[str, str] = field(default_factory=dict)
     details: Document = field(default_factory=dict)
@@ -60,6 +62,7 @@ class InstanceRecord:
             "State": {"Name": self.state},
             "StateTransitionReason": f"User initiated{time}",
             "LaunchTime": datetime.fromtimestamp(self.started_at, UTC),
+            "RootDeviceName": ROOT_DEVICE,
             "BlockDeviceMappings": [{"Ebs": {"AttachTime": LONG_AGO}}],
             "Tags": format_tags({"Name": self.name, **stack_tags, **self.tags}),
             **({} if self.state == "terminated" else {"PrivateIpAddress": self.address, "VpcId": VPC_ID}),
@@ -78,7 +81,7 @@ class Ec2Service(VpcService):
         return {"Regions": [{"RegionName": name} for name in self._regions]}
 
     def describe_images(self, request: Document) -> Document:
-        image = {"Architecture": self.image_architecture, "RootDeviceName": "/dev/xvda"}
+        image = {"Architecture": self.image_architecture, "RootDeviceName": ROOT_DEVICE}
         return {"Images": [image | {"ImageId": image_id} for image_id in request["ImageIds"]]}
 
     def describe_instance_types(self, request: Document) -> Document:
@@ -96,6 +99,17 @@ class Ec2Service(VpcService):
         ids = request.get("InstanceIds", self.instances)
         descriptions = [self.instances[instance_id].describe(instance_id) for instance_id in ids]
         return {"Reservations": [{"Instances": apply_filters(descriptions, request)}]}
+
+    def describe_volumes(self, request: Document) -> Document:
+        (attachment_filter,) = request["Filters"]
+        assert attachment_filter["Name"] == "attachment.instance-id"
+
+        volumes = [
+            {"Size": instance.volume_gib, "Attachments": [{"InstanceId": instance_id, "Device": ROOT_DEVICE}]}
+            for instance_id, instance in self.instances.items()
+            if instance_id in attachment_filter["Values"] and instance.state != "terminated"
+        ]
+        return {"Volumes": volumes}
 
     def get_console_output(self, request: Document) -> Document:
         return {"InstanceId": request["InstanceId"]}
