@@ -276,6 +276,7 @@ def _build_placement(properties: Record, zone: str) -> Placement:
 def _apply_block_device_mappings(instance: Record, mappings: list[Record]) -> None:
     """Apply an instance's block device mappings: configure the root volume, and create all other volumes."""
     root_device = images.root_device(instance["ImageId"])
+    instance["RootDeviceName"] = root_device
     (root_volume,) = (
         volume
         for volume in ec2._volumes.values()
