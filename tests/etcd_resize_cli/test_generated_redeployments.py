@@ -213,9 +213,9 @@ def redeploy_and_recover(file: Mapping[str, str], actions: Sequence[str]) -> lis
     for action in actions:
         ACTIONS[action](world)
     while reason := world.update({**file, **corrections}):
-        line = re.search(r": set ((?:\w+=[^\s,]+ ?)+)", reason)
+        line = re.search(r"(?:: set|, add) ((?:\w+=[^\s,]+ ?)+)", reason)
         assert line, f"the refusal names no line to correct: {reason}"
-        named = dict(word.split("=", 1) for word in shlex.split(line[1]))
+        named = dict(word.split("=", 1) for word in shlex.split(line[1].rstrip(". ")))
         assert not named.keys() & corrections.keys(), f"the correction has not helped: {reason}"
         corrections |= named
     assert run_maintenance_action(world.stack(), {"action": "snapshot"}, 600)["Snapshot"]
@@ -231,10 +231,12 @@ def redeploy_and_recover(file: Mapping[str, str], actions: Sequence[str]) -> lis
 
 EXPECTED_CORRECTIONS = {
     **{(file, "upgrade"): ["EtcdVersion"] for file in FILES if file != "joined"},
+    ("joined", "upgrade"): ["Members"],
     **{(file, "enlarge_quota"): ["QuotaBackendBytes"] for file in FILES},
     **{("joined", action): ["ExistingEndpoints"] for action in ("adopt", "restore", "repair")},
+    **{(file, "change the architecture"): ["Members"] for file in FILES},
     ("without an image", "change the architecture"): ["InstanceType"],
-    ("without a type", "change the architecture"): ["InstanceType"],
+    ("without a type", "change the architecture"): ["InstanceType", "Members"],
     ("restored", "clear RestoreFrom"): ["RestoreFrom"],
 }
 """The lines that must be corrected after a single action. All other deployments must succeed as they are."""
