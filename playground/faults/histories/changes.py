@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from playground.faults.histories.parameters import EXAMPLE_KEY, SETTING_VALUES
+from playground.faults.histories.replacements import LARGER_VALUES
 from playground.faults.world import FaultWorld
 from playground.host import tools
 
@@ -114,6 +115,27 @@ class Upgrade:
 
 
 @dataclass(frozen=True)
+class Enlarge:
+    """A larger value for the members, which names none of them. A stack that has this value only gets a new timeout."""
+
+    name: str
+
+    @property
+    def parameter_names(self) -> tuple[str, ...]:
+        """Return the parameters that this change sets, unless the stack has the value already."""
+        return (self.name,)
+
+    def __str__(self) -> str:
+        return f"raise {self.name}"
+
+    def build_parameters(self, world: FaultWorld) -> dict[str, str]:
+        """Return the stack parameters that make this change."""
+        if world.get_parameter(self.name) == LARGER_VALUES[self.name]:
+            return SwitchSetting("TimeoutSeconds").build_parameters(world)
+        return {self.name: LARGER_VALUES[self.name]}
+
+
+@dataclass(frozen=True)
 class SetDomain:
     """A change of Domain and HostedZoneId. A mistyped domain lies outside the user's own hosted zone."""
 
@@ -140,7 +162,7 @@ def _build_domain_parameters(world: FaultWorld, kind: DomainKind) -> dict[str, s
 
 @dataclass(frozen=True)
 class SwitchSetting:
-    """A change of a parameter that affects neither the list of members nor their names."""
+    """A change of a parameter that names no member. It can still replace the members, or be refused for that reason."""
 
     name: str
 
@@ -161,4 +183,4 @@ class SwitchSetting:
         return {self.name: value, **COMPANION_VALUES.get(self.name, {})}
 
 
-Change = Resize | Replace | RequestReplacement | SwapSubnets | Upgrade | SetDomain | SwitchSetting
+Change = Resize | Replace | RequestReplacement | SwapSubnets | Upgrade | Enlarge | SetDomain | SwitchSetting

@@ -10,6 +10,7 @@ from typing import Literal, get_args
 from playground.faults.histories import changes, injections, parameters
 from playground.faults.histories.changes import Change, DomainKind
 from playground.faults.histories.injections import Injection
+from playground.faults.histories.replacements import LARGER_VALUES
 from playground.faults.rows.aws import DESCRIBE_INSTANCES_CALL, UNPROTECT_CALL
 from playground.faults.rows.dns import ROUTE_53_CALLS
 from playground.host import tools
@@ -18,6 +19,9 @@ STEP_COUNT = 4
 FAULT_PROBABILITY = 0.7
 SCHEDULES_PROBABILITY = 0.4
 """How often the schedules fire between the events of Settings and Cluster."""
+ENLARGEMENT_PROBABILITY = 0.4
+"""How often one of a history's steps makes the members larger."""
+DISABLED_ROLLBACK_PROBABILITY = 0.4
 AWKWARD_PROBABILITY = 0.5
 EARLY_DELETION_PROBABILITY = 0.3
 TLS_PROBABILITY = 0.85
@@ -42,10 +46,13 @@ class Step:
     injection: Injection | None = None
     fires_schedules: bool = False
     """Whether all schedules fire after the event of Settings, and before that of Cluster."""
+    disables_rollback: bool = False
+    """Whether the update has ``--disable-rollback``, so that the user rolls it back after a failure."""
 
     def __str__(self) -> str:
         schedules = "the schedules fire before the event of Cluster" if self.fires_schedules else None
-        parts = (" and ".join(map(str, self.changes)), schedules, self.injection)
+        rollback = "the rollback is disabled" if self.disables_rollback else None
+        parts = (" and ".join(map(str, self.changes)), rollback, schedules, self.injection)
         return "; ".join(str(part) for part in parts if part)
 
 
@@ -106,6 +113,11 @@ def generate_history(seed: int) -> History:
         # The size is a guess, which only makes later steps fit better. Most faults cause a rollback.
         if isinstance(main_change, changes.Resize) and not has_fault:
             size = main_change.compute_size(size)
+
+    enlargement = Random(f"enlargement {seed}")  # noqa: S311
+    if enlargement.random() < ENLARGEMENT_PROBABILITY:
+        steps[enlargement.randrange(STEP_COUNT - 1)] = _draw_enlargement(enlargement, initial_size)
+
     return History(
         initial_size,
         version,
@@ -115,6 +127,15 @@ def generate_history(seed: int) -> History:
         is_awkward=random.random() < AWKWARD_PROBABILITY,
         is_deleted_unrepaired=random.random() < EARLY_DELETION_PROBABILITY and bool(steps[-1].injection),
     )
+
+
+def _draw_enlargement(random: Random, size: int) -> Step:
+    """Draw a step that makes the members larger, for a cluster that probably has ``size`` members."""
+    change = changes.Enlarge(random.choice([*LARGER_VALUES]))
+    if random.random() < DISABLED_ROLLBACK_PROBABILITY:
+        failure: Injection = random.choice((injections.LoseResponse(), injections.FailInstallation(1)))
+        return Step((change,), failure, disables_rollback=True)
+    return Step((change,), random.choice((None, _draw_injection(random, change, size))))
 
 
 def _draw_change(random: Random, size: int) -> Change:

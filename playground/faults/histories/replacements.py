@@ -104,7 +104,8 @@ class ReplacementLedger:
             number
             for number in _list_staying_members(old, parameters)
             if any(
-                self._launch_parameters[old.instances[number - 1]][name] != parameters[name]
+                _get_value(self._launch_parameters[old.instances[number - 1]], name)
+                != _get_value(parameters, name)
                 for name in changed
             )
         }
@@ -119,11 +120,15 @@ class ReplacementLedger:
         ]
 
 
+def _get_value(parameters: Mapping[str, str], name: str) -> str:
+    return parameters[name] or ("1h" if name == "AutoCompactionRetention" else "")
+
+
 def _list_changes(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
     return [
         name
         for name in MEMBER_PARAMETERS
-        if old[name] != new[name] and (new[name] or name not in OPTIONAL_PARAMETERS)
+        if _get_value(old, name) != _get_value(new, name) and (new[name] or name not in OPTIONAL_PARAMETERS)
     ]
 
 

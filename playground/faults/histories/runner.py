@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from functools import partial
@@ -13,6 +13,7 @@ from playground.faults import checks
 from playground.faults.histories import changes, injections
 from playground.faults.histories.advice import follow_advice
 from playground.faults.histories.generation import History, Step
+from playground.faults.histories.replacements import REFUSAL_TEXT, ReplacementLedger, StackState
 from playground.faults.histories.schedules import start_update_and_fire_schedules
 from playground.faults.names import NameCheck, NameExemption
 from playground.faults.runner import WRITE_PAUSE_SECONDS
@@ -54,6 +55,7 @@ class HistoryRunner:
         self._world, self._on_progress = world, on_progress
         self._transcript: list[str] = []
         self._step_count = self._fault_count = 0
+        self._launches = ReplacementLedger()
         self._names: tuple[str, ...] = ()
         """The endpoints of the writer. While the stack has no DNS names, it uses the members' addresses."""
         self._stream = WriteStream(
@@ -155,11 +157,18 @@ class HistoryRunner:
     def _run_update(self, step: Step, parameters: Mapping[str, str]) -> bool:
         """Run the update, remove its fault afterwards, and return whether that fault has struck.
 
-        An update must complete unless a fault strikes it, or its domain is mistyped. A rollback must say why.
+        An update must complete unless a fault strikes it, its domain is mistyped, or it must name the members. A
+        rollback must say why.
         """
         world = self._world
+        old = self._describe_stack()
+        self._launches.record_stack(old)
+
         start_update: injections.StartUpdate = partial(
-            world.playground.start_stack_update, world.stack, parameters
+            world.playground.start_stack_update,
+            world.stack,
+            parameters,
+            DisableRollback=step.disables_rollback,
         )
         if step.fires_schedules:
             start_update = partial(start_update_and_fire_schedules, world, start_update)
@@ -170,15 +179,46 @@ class HistoryRunner:
             start_update()
         status, reason = world.wait_for_stack_operation(), world.failure_reason
         world.reset_control_files()
+        if status == "UPDATE_FAILED":
+            status = self._roll_back()
+
         self._fault_count += has_struck
         is_fault = step.injection and not isinstance(step.injection, injections.FireSchedules)
         remark = " (the fault did not strike)" if is_fault and not has_struck else ""
         self._log_detail(f"{status}{remark}{f': {reason}' if reason else ''}")
         if not has_struck and changes.SetDomain("mistyped") not in step.changes:
-            world.expect_stack_status("UPDATE_COMPLETE")
+            if self._launches.must_name_members(old, {**old.parameters, **parameters}):
+                world.expect(REFUSAL_TEXT in reason, "the update did not have to name the members")
+            else:
+                world.expect_stack_status("UPDATE_COMPLETE")
         is_cancelled = isinstance(step.injection, injections.CancelUpdate)
         world.expect(status == "UPDATE_COMPLETE" or reason or is_cancelled, f"{status} has no reason")
+
+        if status == "UPDATE_COMPLETE":
+            new = self._describe_stack(old.instances)
+            world.problems += self._launches.find_violations(old, new)
+            self._launches.record_stack(new)
+        self._launches.record_attempt({**old.parameters, **parameters})
         return has_struck
+
+    def _roll_back(self) -> str:
+        """Roll back an update that has failed without a rollback, and return the stack's status."""
+        world = self._world
+        world.playground.client("cloudformation").rollback_stack(StackName=world.stack)
+
+        deadline = time.monotonic() + 2 * DESCRIPTION_DELAY_SECONDS
+        while world.status == "UPDATE_FAILED" and time.monotonic() < deadline:
+            time.sleep(0.2)
+        return world.wait_for_stack_operation()
+
+    def _describe_stack(self, old_instances: Collection[str] = ()) -> StackState:
+        """Return the stack's parameters and instances. If a cleanup has left an old instance, its successor counts."""
+        world = self._world
+        parameters = world.playground.get_stack_parameters(world.id)
+        machines = sorted(world.machines, key=lambda machine: machine.instance not in old_instances)
+        instances = {machine.name: machine.instance for machine in machines}
+        numbers = range(1, int(parameters["ClusterSize"]) + 1)
+        return StackState(parameters, [instances[f"{world.stack}-{number}"] for number in numbers])
 
     def _delete_stack(self, history: History) -> None:
         """Delete the stack, and check that nothing remains but a last snapshot, if the cluster had a quorum.

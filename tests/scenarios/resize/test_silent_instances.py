@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from unittest.mock import Mock
 
 import pytest
@@ -20,6 +20,7 @@ from etcd_resize.model.instance_status import (
 from tests.support.fakes.recovery.recovery_stacks import create_damaged_stack, request_recovery
 from tests.support.fakes.services.etcd import FakeGateway
 from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.fakes.stacks.unapplied_values import leave_values_unapplied
 
 UFW_DOCUMENT = base64.b64encode(b"#cloud-config\nruncmd:\n- ufw --force enable\n").decode()
 FIREWALL_REMEDY = "check that the firewall in BaseUserData (ufw) allows the TCP ports 2378, 2379 and 2380"
@@ -49,10 +50,12 @@ class SilencedStack(FakeStack):
 
 
 @pytest.fixture
-def world() -> SilencedStack:
+def world() -> Iterator[SilencedStack]:
+    """Yield a stack with one member, which stays when a growth changes ``BaseUserData``."""
     world = SilencedStack()
     world.create_cluster(1)
-    return world
+    with leave_values_unapplied():
+        yield world
 
 
 @pytest.mark.parametrize("document", ["", UFW_DOCUMENT])

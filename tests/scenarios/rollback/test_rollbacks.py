@@ -109,7 +109,7 @@ def raise_quota_and_roll_back(size: int, cancel_after: str = "") -> tuple[FakeSt
     world.resize(3, QuotaBackendBytes=str(SMALL_QUOTA_BYTES))
     world.etcd.size, world.etcd.alarms = size, ("NOSPACE on etcd-1",)
     before, settings = world.member_entries, world.settings
-    world.send_settings_event(QuotaBackendBytes=str(LARGE_QUOTA_BYTES))
+    world.send_settings_event(QuotaBackendBytes=str(LARGE_QUOTA_BYTES), AutomaticReplacement="1-all")
     new = [world.create_member(number, before) for number in (1, 2, 3)]
     world.call_after_change(cancel_after, Mock(side_effect=KeyboardInterrupt))
     with suppress(KeyboardInterrupt):
@@ -167,7 +167,7 @@ def test_members_with_small_quota_do_not_rejoin_larger_database() -> None:
     refused = world.deploy(4)
     assert "increase it for all members" in refused.reason
     assert "start 4" not in world.event_summaries
-    refused = world.deploy(4, QuotaBackendBytes=str(LARGE_QUOTA_BYTES))
+    refused = world.deploy(4, QuotaBackendBytes=str(LARGE_QUOTA_BYTES), Replace1="green")
     assert f"QuotaBackendBytes is {SMALL_QUOTA_BYTES}, so etcd would stop all writes" in refused.reason
     assert world.etcd.members == members
     world.resize(

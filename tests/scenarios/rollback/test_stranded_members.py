@@ -72,7 +72,7 @@ def test_late_rollback_of_an_upgrade_keeps_the_only_voters(before: str, during: 
     world = FakeStack()
     world.resize(2, EtcdVersion="3.6.17", ProtectMachines=before)
     old, settings = world.member_entries, world.settings
-    world.send_settings_event(EtcdVersion="3.7.4", ProtectMachines=during)
+    world.send_settings_event(EtcdVersion="3.7.4", ProtectMachines=during, AutomaticReplacement="1-all")
     upgraded = [world.create_member(number, old) for number in (1, 2)]
     world.reconcile(upgraded)  # The response is lost.
     world.roll_back_settings(settings)

@@ -9,6 +9,7 @@ import pytest
 from etcd_resize.errors import Refused
 from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.fakes.stacks.unapplied_values import leave_values_unapplied
 
 
 def test_rolling_upgrade_over_two_minor_versions() -> None:
@@ -31,7 +32,7 @@ def test_upgraded_members_stay_if_the_update_fails_after_the_old_ones_have_left(
     world = FakeStack()
     world.resize(2, EtcdVersion="3.6.17")
     before, were = world.member_entries, dict(world.settings)
-    world.send_settings_event(EtcdVersion="3.7.4")
+    world.send_settings_event(EtcdVersion="3.7.4", AutomaticReplacement="1-all")
     upgraded = [world.create_member(number, before) for number in (1, 2)]
     world.reconcile(upgraded)  # The response is lost.
     world.roll_back_settings(were)
@@ -50,7 +51,8 @@ def create_v2_cluster(version: str = "3.5.37") -> FakeStack:
     """Create three members that serve the v2 API, with ``version`` as the etcd version for new members."""
     world = FakeStack()
     world.resize(3, EtcdVersion="3.5.37", Replacements=" ".join(["blue"] * 8))
-    world.send_settings_event(EtcdVersion=version)
+    with leave_values_unapplied():
+        world.resize(3, EtcdVersion=version)
     world.etcd.serves_v2 = True
     return world
 
@@ -79,7 +81,7 @@ def test_upgrade_is_refused_while_a_member_serves_the_v2_api(stored: str, change
     ("stored", "change"),
     [
         ("3.5.37", {"AutomaticReplacement": "1-all"}),
-        ("3.5.37", {"EtcdVersion": "3.5.33", "ClusterSize": "5"}),
+        ("3.5.37", {"EtcdVersion": "3.5.33", "ClusterSize": "5", "AutomaticReplacement": "1-2"}),
         ("3.6.17", {"AutomaticReplacement": "1-2"}),
     ],
     ids=["all members", "another patch release", "healing"],
@@ -100,6 +102,6 @@ def test_rollback_is_not_refused_for_the_v2_api() -> None:
 def test_members_that_will_serve_the_v2_api_get_no_warning(value: str, *, warns: bool) -> None:
     document = f"#!/bin/sh\necho ETCD_ENABLE_V2={value} >/etc/default/etcd\n".encode()
     answer = create_v2_cluster().send_settings_event(
-        ClusterSize="4", BaseUserData=base64.b64encode(document).decode()
+        AutomaticReplacement="1-2", BaseUserData=base64.b64encode(document).decode()
     )
     assert (answer["Warnings"] != "none") == warns

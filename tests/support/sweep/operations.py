@@ -116,6 +116,9 @@ class Operation:
         """Run the operation once as a stack update, without the command's checks."""
         stack = self.cluster.stack
         self.cluster.account.refresh_service("cloudformation")
+        if stack.status == "UPDATE_ROLLBACK_FAILED":  # CloudFormation accepts no update before this.
+            stack.roll_back()
+
         stack.update(stack.parameters | changes)
         self.transcript += filter(None, (event["ResourceStatusReason"] for event in stack.events))
         self.is_finished = stack.status == "UPDATE_COMPLETE"

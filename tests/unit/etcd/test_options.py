@@ -20,6 +20,7 @@ from playground.host.tools import ROOT
 from tests.support.checkout.templates import IDENTITY, find_values_in_user_data
 from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.stack import FakeStack
+from tests.support.fakes.stacks.unapplied_values import leave_values_unapplied
 
 
 @pytest.mark.parametrize(
@@ -77,7 +78,8 @@ def test_value_stays_text(tmp_path: Path) -> None:
 def test_members_without_the_options_are_outdated() -> None:
     world = FakeStack()
     members = world.create_cluster(1)
-    world.send_settings_event(EtcdOptions="max-wals=3")
+    with leave_values_unapplied():
+        world.send_settings_event(EtcdOptions="max-wals=3")
     assert world.send_cluster_event(members, "options")["Outdated"] == "etcd-1 (EtcdOptions)"
 
 

@@ -134,7 +134,8 @@ class FakeCloudFormation:
         """Create the stack or update its size or settings, roll back after an error, and return the outcome.
 
         A parameter such as ``Replace2`` gives that member a new instance, and so does another marker in the response
-        of ``Settings``. That resource learns of the parameter only if the update changes other settings, too.
+        of ``Settings``. That resource learns of the parameter only if the update changes other settings, too, and
+        has no ``AutomaticReplacement``.
         """
         old_entries, old_settings, first_event_index = (
             self.member_entries,
@@ -144,7 +145,7 @@ class FakeCloudFormation:
         state = "UPDATE" if old_entries else "CREATE"
         settings = {name: value for name, value in parameters.items() if not re.fullmatch(r"Replace\d", name)}
         named = [int(name[-1]) for name in parameters.keys() - settings.keys()]
-        if named and settings:
+        if named and settings and "AutomaticReplacement" not in settings:
             settings["Replacements"] = _switch_markers(events.SETTINGS | old_settings | settings, named)
 
         self._record_launch_markers(old_entries)
