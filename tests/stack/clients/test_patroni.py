@@ -31,7 +31,7 @@ from tests.support.patroni.servers import (
 )
 from tests.support.processes.clients import DOCUMENTED_BUNDLE_FOLDER
 from tests.support.processes.etcd import require_etcd
-from tests.support.stacks.instances import list_members_that_used_staged_data
+from tests.support.stacks.instances import list_instance_types, list_members_that_used_staged_data
 
 pytestmark = pytest.mark.stack
 
@@ -160,6 +160,23 @@ def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins:
     resume_clusters(paused)
     for primary in primaries:
         primary.wait_for_renewal()
+        primary.assert_still_writing()
+
+
+@pytest.mark.long
+def test_no_primary_is_demoted_when_sam_changes_the_instance_type(stack: PatroniStack) -> None:
+    stack.create(3, StabilizationSeconds="5")  # Use the default.
+    primaries = [
+        stack.create_node(Primary, "a", version.replace(".", "-"), version)
+        for version in tools.TESTED_PATRONI_VERSIONS
+    ]
+    run_for_each(Primary.start, primaries)
+
+    stack.desk.deploy(["sam deploy --no-confirm-changeset --parameter-overrides InstanceType=t4g.medium"])
+
+    assert list_instance_types(stack.world) == ["t4g.medium"] * 3
+    run_for_each(Primary.wait_for_renewal, primaries)
+    for primary in primaries:
         primary.assert_still_writing()
 
 

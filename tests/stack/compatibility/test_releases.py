@@ -33,7 +33,7 @@ from tests.support.stacks.client_certificates import read_issued_credentials, tr
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
 from tests.support.stacks.dns_lookup import assert_names_always_resolve, resolve_records
 from tests.support.stacks.emails import open_newest_link, read_emails
-from tests.support.stacks.instances import stop_members
+from tests.support.stacks.instances import list_instance_types, stop_members
 from tests.support.stacks.kms_keys import create_key
 from tests.support.stacks.refusals import find_offered_command
 from tests.support.stacks.security_groups import follow_advice, revoke_rules
@@ -146,6 +146,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
             failed
         )
         world.resize(2, Replace1="green")  # This uses the old release's template and function.
+        world.resize(2, InstanceType="t4g.medium")  # The old release leaves the members outdated.
         machines, members = (
             {**world.fingerprint_machines(), **extra_stack.fingerprint_machines()},
             world.describe_members_by_id(),
@@ -160,9 +161,9 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
             world.describe_members_by_id(),
         ) == (machines, members)
         assert read_test_keys(world) == {b"kept"}
-        assert not [
-            name for name in NON_DEFAULT_SETTINGS if name in playground.get_outputs(stack_name)["Outdated"]
-        ]
+        outdated = playground.get_outputs(stack_name)["Outdated"]
+        assert "InstanceType" in outdated
+        assert not [name for name in NON_DEFAULT_SETTINGS if name in outdated]
         assert playground.invoke_function(stack_name, "Watch/ClusterHealth")["present"] == 2
 
         replaced = deploy_extra_member(release, world, extra_stack, Colour="green")
@@ -294,6 +295,41 @@ def test_update_and_its_rollback_touch_no_instance_or_interface_of_a_blue_and_a_
         }
         assert statuses == {"CREATE_IN_PROGRESS", "CREATE_COMPLETE"}
     world.delete()
+
+
+@pytest.mark.long
+def test_update_that_also_changes_a_parameter_follows_the_rule_and_its_rollback_restores_the_markers(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "ruled")
+    shell = DocShell(world, tmp_path)
+    deploy_under_role_of_release(release, world, shell, request)
+    request.addfinalizer(world.tear_down)
+    put_key(world, b"kept")
+    resources = list_instances_and_interfaces(world)
+
+    # The old permissions boundary does not let the function see whether a volume was enlarged by hand.
+    refused = playground.deploy(world.stack, {"InstanceType": "t4g.medium"})
+    assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
+    assert "this change of InstanceType must name the members" in refused.reason
+    assert "ec2:DescribeVolumes" in refused.reason
+    shell.run_commands([f"etcd-resize role --stack {world.stack}"])
+
+    world.skip_past_journal_records()
+    with world.inject_fault("lose", "Update Custom::EtcdCluster"):
+        failed = playground.deploy(world.stack, {"InstanceType": "t4g.medium"})
+    assert failed.status == "UPDATE_ROLLBACK_COMPLETE"
+    assert "start 1" in world.event_summaries, failed.reason
+
+    # The old release's function would replace the member if its marker had stayed switched.
+    world.resize(1, StabilizationSeconds="1")
+    assert list_instances_and_interfaces(world) == resources
+    assert list_instance_types(world) == ["t4g.small"]
+
+    with world.write_in_background_and_verify():
+        updated = playground.deploy(world.stack, {"InstanceType": "t4g.medium"})
+    assert updated.ok, updated.reason
+    assert (list_instance_types(world), read_test_keys(world)) == (["t4g.medium"], {b"kept"})
 
 
 def list_fired_alarms(world: World, address: str) -> list[str]:

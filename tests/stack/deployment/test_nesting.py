@@ -58,6 +58,15 @@ class NestingUser:
     def get_cluster_stack(self) -> str:
         return self.playground.get_physical_ids(STACK_NAME)["Etcd"]
 
+    def list_instance_types(self) -> list[str]:
+        """Return the type of each of the cluster's instances, as EC2 reports it."""
+        physical_ids = self.playground.get_physical_ids(STACK_NAME)
+        instance_ids = [value for path, value in physical_ids.items() if path.endswith("Instance")]
+        reservations = self.playground.client("ec2").describe_instances(InstanceIds=instance_ids)[
+            "Reservations"
+        ]
+        return [instance["InstanceType"] for entry in reservations for instance in entry["Instances"]]
+
     def assert_cluster_has_its_key(self, size: int) -> None:
         (check_commands,) = read_command_blocks("docs/guides/nesting.md")["Check the cluster"]
         (add_client,) = read_command_blocks("docs/guides/nesting.md")["Connect your clients"]
@@ -148,6 +157,29 @@ def test_template_for_cloudformation_is_resized_while_imported_and_restored_afte
     user.run(deploy, size=1)
     user.save("platform.yaml", template)
     user.run(deploy, size=1)
+    user.assert_cluster_has_its_key(1)
+
+    with user.expect_deletion():
+        user.run(delete)
+
+
+def test_parent_changes_the_instance_type_and_cannot_take_it_back_by_omitting_it(user: NestingUser) -> None:
+    template, _ = read_code_samples("docs/guides/nesting.md", "yaml")
+    deploy, delete = read_command_blocks("docs/guides/nesting.md")["CloudFormation"]
+    user.save("platform.yaml", template)
+    user.run(deploy, size=1)
+    user.run_etcdctl("put kept value")
+
+    user.edit("platform.yaml", "        Domain:", "        InstanceType: t4g.medium\n        Domain:")
+    user.run(deploy, size=1)
+    assert user.list_instance_types() == ["t4g.medium"]
+
+    user.save("platform.yaml", template)
+    user.run(["! " + "\n".join(deploy)], size=1)
+    assert user.world.wait_for_stack_operation() == "UPDATE_ROLLBACK_COMPLETE"
+    explanation = " ".join(user.run([f"etcd-resize why --stack {STACK_NAME}"]).split())
+    assert "would go from InstanceType=t4g.medium to t4g.small" in explanation
+    assert user.list_instance_types() == ["t4g.medium"]
     user.assert_cluster_has_its_key(1)
 
     with user.expect_deletion():

@@ -22,6 +22,7 @@ from tests.support.checkout.git_origin import (
     OriginRepository,
 )
 from tests.support.checkout.user_computer import UserComputer
+from tests.support.stacks.instances import list_instance_types
 from tests.support.stacks.permissions import create_role, read_denials
 
 pytestmark = [pytest.mark.stack, pytest.mark.long]
@@ -122,13 +123,6 @@ def deploy_commit(desk: DocShell, stage: str) -> str:
     return printed
 
 
-def list_instance_types(world: World) -> list[str]:
-    """Return the type of each of the stack's running instances, as EC2 reports it."""
-    instance_ids = [machine.instance for machine in world.machines]
-    reservations = world.playground.client("ec2").describe_instances(InstanceIds=instance_ids)["Reservations"]
-    return [instance["InstanceType"] for reservation in reservations for instance in reservation["Instances"]]
-
-
 @pytest.mark.usefixtures("without_endpoint")
 def test_pipeline_creates_resizes_replaces_and_reverts_without_a_clone(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
@@ -162,9 +156,7 @@ def test_pipeline_creates_resizes_replaces_and_reverts_without_a_clone(
     assert prod.fingerprint_machines() == prod_machines
 
     commit_change(desk, "t4g.small", "t4g.medium")
-    assert re.search(
-        r"still run with old settings: payments-prod-1.*Members=green", preview_commit(desk, "prod")
-    )
+    assert "replaced: payments-prod-1" in preview_commit(desk, "prod")
     desk.run_verbatim(revert_commands)
 
     commit_change(desk, "'EtcdOptions=", "# 'EtcdOptions=")

@@ -45,11 +45,12 @@ def test_outdated_file_is_refused_with_the_line_to_correct(
     file, header = shell.folder / "samconfig.toml", "[default.deploy.parameters]\n"
     pinned = overrides.replace("[", f'["ClusterSize=1", "EtcdVersion={before}", ')
     file.write_text(file.read_text().replace(header, header + pinned))
+    shell.run_commands(["! sam deploy"])
+    (marker,) = re.findall(r"add (\S+) to the same update", world.failure_reason)
+    file.write_text(file.read_text().replace('"ClusterSize=1"', f'"ClusterSize=1", "{marker}"'))
     shell.deploy(["sam deploy"])
     assert playground.get_stack_parameters(world.stack)["EtcdOptions"] == OPTIONS
-    assert OPTIONS in playground.get_outputs(world.stack)["Warnings"]
-    status = shell.run_commands(["etcd-resize status"])
-    assert (" is fine" in status, f"no member has started with {OPTIONS}" in status) == (True, True)
+    assert playground.get_outputs(world.stack)["Outdated"] == "none"
 
     shell.run_commands([f"etcd-resize upgrade {after}", "! sam deploy"])
     (line,) = re.findall(r": set (EtcdVersion=\S+)", world.failure_reason)
@@ -58,8 +59,12 @@ def test_outdated_file_is_refused_with_the_line_to_correct(
     shell.run_commands(["sam deploy"])
     assert_can_recover(shell, world)
 
-    rejected = world.deploy(2, EtcdOptions="feature-gates=Typo=true").reason
+    name, _, value = playground.get_outputs(world.stack)["ReplaceAll"].partition("=")
+    rejected = world.deploy(1, EtcdOptions="feature-gates=Typo=true", **{name: value}).reason
     assert ("Typo" in rejected, "EtcdOptions" in rejected) == (True, True), rejected
-    world.resize(1, EtcdOptions="")
-    shell.deploy([sample for sample in read_code_samples(OPTIONS_PAGE, "text") if sample.startswith("sam ")])
+    assert "must name the members" not in rejected
+
+    shell.deploy(["etcd-resize replace --all EtcdOptions="])
+    (command,) = (sample for sample in read_code_samples(OPTIONS_PAGE, "text") if sample.startswith("sam "))
+    shell.deploy([f"{command.strip()} {playground.get_outputs(world.stack)['ReplaceAll']}"])
     assert playground.get_stack_parameters(world.stack)["EtcdOptions"] == OPTIONS

@@ -20,6 +20,7 @@ from tests.support.checkout.shared_build import install_shared_build
 from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 from tests.support.processes.etcd import require_etcd
 from tests.support.processes.terraform import Terraform
+from tests.support.stacks.instances import list_instance_types
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
@@ -165,9 +166,20 @@ def replace_upgrade_and_change_release(
     configuration.set_parameters(Replace1="green")
     configuration.run(apply_command)
     assert list_instance_ids(world) != before
-    configuration.set_parameters(
-        EtcdVersion=world.playground.format_etcd_version_parameter(newer), Members="green"
-    )
+
+    configuration.set_parameters(InstanceType="t4g.medium")
+    with world.write_in_background_and_verify():
+        configuration.run(apply_command)
+    assert list_instance_types(world) == ["t4g.medium"]
+    configuration.assert_empty_plan()
+
+    # Terraform resets an omitted parameter to its default, which is the smaller type.
+    configuration.edit('    InstanceType = "t4g.medium"\n', "")
+    configuration.run(apply_command, status=1)
+    assert "would go from InstanceType=t4g.medium to t4g.small" in world.failure_reason
+    configuration.set_parameters(InstanceType="t4g.medium")
+
+    configuration.set_parameters(EtcdVersion=world.playground.format_etcd_version_parameter(newer))
     configuration.run(apply_command)
     assert world.playground.get_outputs("etcd")["EtcdVersion"] == newer
     assert world.list_member_names() == ["etcd-1"]

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.long, pytest.mark.stack]
 NewWorld = Callable[[Playground, str], World]
 
 
-def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
+def test_newer_image_applies_only_when_members_are_replaced_even_while_growing(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     """The first member is replaced too, and all old members leave in the same update."""
@@ -44,22 +44,18 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
         prometheus = playground.client("ec2").create_security_group(
             GroupName="prometheus", Description="-", VpcId=playground.vpc_id
         )
-        changes = {
-            "VolumeSize": "40",
-            "PrometheusSecurityGroupId": prometheus["GroupId"],
-        }
-        for changed in ({}, changes):
-            event_count = len(world.event_summaries)
-            world.resize(2, **changed)
-            assert world.event_summaries[event_count:] == ["Update Settings", "Update Cluster"]
-            assert world.fingerprint_machines() == machines
-        outdated_settings = "ImageId, VolumeSize, Prometheus"
+        event_count = len(world.event_summaries)
+        world.resize(2)
+        assert world.event_summaries[event_count:] == ["Update Settings", "Update Cluster"]
+        assert world.fingerprint_machines() == machines
         outputs = world.playground.get_outputs(world.stack)
-        assert outputs["Outdated"] == f"rolled-1 ({outdated_settings}); rolled-2 ({outdated_settings})"
+        assert outputs["Outdated"] == "rolled-1 (ImageId); rolled-2 (ImageId)"
+
+        changes = f"VolumeSize=40 PrometheusSecurityGroupId={prometheus['GroupId']} ClusterSize=3"
         event_count = len(world.event_summaries)
         desk = DocShell(world, tmp_path)
         with world.write_in_background_and_verify():
-            desk.deploy(replace_all_commands, {"VolumeSize=40": "ClusterSize=3"})
+            desk.deploy(replace_all_commands, {"VolumeSize=40": changes})
     events = world.event_summaries[event_count:]
     joined = events.index("Update Cluster")
     assert sorted(events[:joined]) == [

@@ -58,3 +58,10 @@ def list_members_that_used_staged_data(world: World) -> list[str]:
         for machine in world.machines
         if "using the staged data" in (machine.folder / "talk.log").read_text(encoding="utf-8")
     ]
+
+
+def list_instance_types(world: World) -> list[str]:
+    """Return the type of each of the stack's instances, as EC2 reports it."""
+    instance_ids = [machine.instance for machine in world.machines]
+    reservations = world.playground.client("ec2").describe_instances(InstanceIds=instance_ids)["Reservations"]
+    return [instance["InstanceType"] for reservation in reservations for instance in reservation["Instances"]]
