@@ -50,7 +50,11 @@ from etcd_resize.maintenance.report.document import serialize_report
 from etcd_resize.maintenance.report.metrics import Metric, build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.results import AutomationStatus, HealthCheck, Observations, Topic
 from etcd_resize.maintenance.report.verdict import build_report
-from etcd_resize.maintenance.report.warnings import MAX_CHECK_AGE_HOURS, compute_max_snapshot_age
+from etcd_resize.maintenance.report.warnings import (
+    MAX_CHECK_AGE_HOURS,
+    compute_max_snapshot_age,
+    format_dns_lookup_command,
+)
 from etcd_resize.model.aws.kms_keys import describe_bypassed_key, describe_unusable_key
 from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS
 from etcd_resize.model.certificates.client_registry import ClientRegistry
@@ -115,6 +119,7 @@ def check_cluster_health(
         check_memory_mb=check_memory_mb,
         quota=stack.settings.quota,
         is_joined=bool(stack.settings.endpoints),
+        dns_lookup_command=format_dns_lookup_command(stack.settings) if stack.settings.domain else "",
     )
 
     reads = _start_reads(stack, observed, _READS_DURING_MEMBER_TESTS)

@@ -64,6 +64,18 @@ def test_advice_after_a_dns_failure_leads_to_names_again(timeout: str) -> None:
     assert f"etcd-1.{DOMAIN}" in world.response["Endpoints"]
 
 
+def test_status_names_the_step_that_leads_to_names_again() -> None:
+    world = NamedStack(resolves_domain=False, settings={"Replacements": MARKERS})
+    world.resize(3)
+    world.resolves_domain = True
+    check = check_cluster_health(world.stack())
+    assert check
+
+    (notice,) = parse_situation(serialize_report(check)).report.select_problems("unknown")
+    assert follow_command(world, notice.remedy) == []
+    assert f"etcd-1.{DOMAIN}" in world.response["Endpoints"]
+
+
 def test_readme_changes_the_instance_type_with_one_line() -> None:
     _, diff = read_code_samples("README.md", "diff")
     assignment = diff.split('"')[1]

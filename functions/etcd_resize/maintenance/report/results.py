@@ -133,6 +133,8 @@ class Observations:
     """The settings with which a new member could not join, and the notices about its options."""
     dns_problem: str = ""
     """Why the last publication of the voters' addresses has failed, or empty if it has succeeded."""
+    dns_lookup_command: str = ""
+    """The deployment that looks up the stack's domain again, or empty if the stack has none."""
     names: NameEvidence | None = None
     """What is known about the DNS names, or None if the stack has none, or may be changing them."""
     deployed: StackDescription | None = None

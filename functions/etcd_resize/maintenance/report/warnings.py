@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
+from etcd_resize.cloudformation.properties import Settings
+from etcd_resize.cloudformation.schemas import MAX_TIMEOUT_SECONDS
 from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem
 from etcd_resize.etcd.tuning import is_quota_larger_than_memory
 from etcd_resize.maintenance.report.results import (
@@ -125,6 +127,16 @@ def _find_dns_warnings(observed: Observations) -> Iterable[Problem]:
     if observed.dns_problem:
         text = f"the DNS records may be out of date ({observed.dns_problem})"
         yield Problem("automatic", text, "the stack tries again every minute")
+
+    if observed.dns_lookup_command and observed.state.dns_names_unresolvable:
+        remedy = f"to look it up again, run {observed.dns_lookup_command}"
+        yield Problem("unknown", "the domain did not resolve in the VPC", remedy)
+
+
+def format_dns_lookup_command(settings: Settings) -> str:
+    """Return a deployment that looks up the domain again. That takes a changed setting, and this one is harmless."""
+    timeout = settings.timeout + 1 if settings.timeout < MAX_TIMEOUT_SECONDS else settings.timeout - 1
+    return f"etcd-resize deploy TimeoutSeconds={timeout}"
 
 
 def _find_certificate_warnings(
