@@ -82,7 +82,6 @@ def test_replacement_of_a_dead_member_waits_only_for_a_reboot_that_ends_in_time(
 ) -> None:
     world = create_damaged_stack(dead=(2,))
     world.reboot_delay = delay
-    world.settings["Replacements"] = "blue blue green blue blue blue blue blue"
 
     deployment = world.deploy(3, Replace2="1", TimeoutSeconds=str(timeout))
 
