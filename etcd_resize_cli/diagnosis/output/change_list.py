@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import time
 from datetime import UTC, datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from botocore.exceptions import BotoCoreError, ClientError
 
@@ -14,6 +15,7 @@ from etcd_resize.model.change_record import (
     ChangeRecord,
     parse_change_record,
 )
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.formats.text import format_name
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.function_logs import LOG_PREFIX_PATTERN, fetch_log_events
@@ -34,17 +36,25 @@ class _LoggedChange(NamedTuple):
     record: ChangeRecord
 
 
-def print_changes(account: Account, stack: Stack, hours: float) -> None:
-    """Print the changes of the last ``hours``, oldest first.
+def print_changes(
+    account: Account, stack: Stack, *, since: float, until: float | None, as_json: bool
+) -> None:
+    """Print the changes between two times, in seconds since the epoch, oldest first. ``until`` is None for now.
 
     If a log cannot be read, print the changes in the others, and then raise CommandError.
     """
-    changes, errors = _fetch_changes(account, stack, max(time.time() - hours * 3600, 0))
-    if changes:
+    changes, errors = _fetch_changes(account, stack, max(since, 0), until)
+    hours = round((time.time() - since) / 3600, 2)
+
+    if as_json:
+        documents = [_build_document(change, stack) for change in changes]
+        print_text(json.dumps(documents, indent=2))
+    elif changes:
         rows = [_format_row(change, stack) for change in changes]
         print_text(*format_table([_HEADER, *rows]), sep="\n")
     elif not errors:
-        print_to_stderr(f"The logs have no changes from the last {_format_period(hours)}.")
+        period = f"the last {_format_period(hours)}" if until is None else "that period"
+        print_to_stderr(f"The logs have no changes from {period}.")
 
     retention_days = stack.parameters.get("LogRetentionDays", "")
     if retention_days.isdecimal() and (kept_hours := int(retention_days) * HOURS_PER_DAY) < hours:
@@ -56,10 +66,12 @@ def print_changes(account: Account, stack: Stack, hours: float) -> None:
         raise CommandError("\n".join(["the list of changes is incomplete:", *errors]))
 
 
-def _fetch_changes(account: Account, stack: Stack, since: float) -> tuple[list[_LoggedChange], list[str]]:
+def _fetch_changes(
+    account: Account, stack: Stack, since: float, until: float | None
+) -> tuple[list[_LoggedChange], list[str]]:
     """Search all logs at once. Return the changes by time, and a message for each log that cannot be read."""
     reads = {
-        name: start_read(_search_log, account, stack, suffix, since)
+        name: start_read(_search_log, account, stack, suffix, since, until)
         for name, suffix in LOGGING_FUNCTIONS.items()
     }
 
@@ -75,14 +87,30 @@ def _fetch_changes(account: Account, stack: Stack, since: float) -> tuple[list[_
     return sorted(changes, key=lambda change: change.milliseconds), errors
 
 
-def _search_log(account: Account, stack: Stack, function: str, since: float) -> list[_LoggedChange]:
-    """Return the changes that one function has logged since a time, in seconds since the epoch."""
+def _search_log(
+    account: Account, stack: Stack, function: str, since: float, until: float | None
+) -> list[_LoggedChange]:
+    """Return the changes that one function has logged between two times, in seconds since the epoch."""
+    query: dict[str, Any] = {"filterPattern": CHANGE_LOG_MARKER}
+    if until is not None:
+        query["endTime"] = int(until * 1000)
+
     changes = []
-    for event in fetch_log_events(account, stack, function, since, filterPattern=CHANGE_LOG_MARKER):
+    for event in fetch_log_events(account, stack, function, since, **query):
         message = LOG_PREFIX_PATTERN.sub("", event["message"])
         if record := parse_change_record(message):
             changes.append(_LoggedChange(event["timestamp"], record))
     return changes
+
+
+def _build_document(change: _LoggedChange, stack: Stack) -> dict[str, Any]:
+    """Return the JSON object of a change."""
+    timestamp = datetime.fromtimestamp(change.milliseconds / 1000, UTC)
+    return {
+        "time": f"{timestamp:%Y-%m-%dT%H:%M:%SZ}",
+        **to_dict(change.record),
+        "stack": change.record.stack or stack.name,
+    }
 
 
 def _format_row(change: _LoggedChange, stack: Stack) -> tuple[str, ...]:
