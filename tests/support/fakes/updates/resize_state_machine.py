@@ -109,7 +109,7 @@ class ResizeStateMachine:
         if durations:
             self.slow_down(durations)
 
-        enlargements = Random(f"enlargements {seed}")  # noqa: S311
+        enlargements = Random(f"larger members {seed}")  # noqa: S311
         for _ in range(STEP_COUNT):
             if self.world.etcd.down and random.random() < RECOVERY_PROBABILITY:
                 self.cause_incident(RecoverMembers())
