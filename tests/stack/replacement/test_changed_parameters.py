@@ -11,7 +11,7 @@ import pytest
 from etcd_resize.errors import Refused
 from playground.client.local import Playground
 from playground.host.tools import SUPPORTED_ETCD_VERSIONS
-from playground.load.world import SHORT_TIMEOUT_SECONDS, World
+from playground.load.world import World
 from playground.machines import archives, images
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.processes.etcd import require_etcd
@@ -100,9 +100,10 @@ def test_one_line_upgrades_etcd_and_no_write_fails(
 
 @pytest.mark.long
 def test_release_that_does_not_start_is_rolled_back_and_the_members_stay(
-    playground: Playground, new_world: NewWorld, tmp_path: Path
+    playground_containers: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     """The archive of the newer patch release contains an etcd that is too old to join the cluster."""
+    playground = playground_containers  # Only these machines really install the archive.
     too_old, running = SUPPORTED_ETCD_VERSIONS[:2]
     for version in (too_old, running):
         require_etcd(version)
@@ -117,7 +118,7 @@ def test_release_that_does_not_start_is_rolled_back_and_the_members_stay(
     world.skip_past_journal_records()
 
     with world.inject_fault("published", f"{broken} {too_old}"), world.write_in_background_and_verify():
-        shell.run_commands([f"! {SAM_DEPLOY} EtcdVersion={parameter} TimeoutSeconds={SHORT_TIMEOUT_SECONDS}"])
+        shell.run_commands([f"! {SAM_DEPLOY} EtcdVersion={parameter} TimeoutSeconds=60"])
 
     assert world.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "start 1" in world.event_summaries, world.failure_reason
