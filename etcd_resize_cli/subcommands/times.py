@@ -61,7 +61,7 @@ def parse_past_time(text: str, now: float) -> int:
         local_now = datetime.fromtimestamp(now).astimezone()
         raise CommandError(f"{text!r} lies in the future: it is now {local_now:%Y-%m-%d %H:%M:%S %z}")
     if seconds < 1:
-        raise CommandError(f"{text!r} is too long ago: give a time for which the stack keeps snapshots")
+        raise CommandError(f"{text!r} is too long ago: give a later time")
     return math.floor(seconds)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import json
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import redirect_stdout
 from dataclasses import fields, is_dataclass, replace
@@ -24,12 +25,14 @@ from etcd_resize.aws import STACK_ID_TAG, format_tags
 from etcd_resize.errors import Problem
 from etcd_resize.model.aws.instances import PROVIDER_TAG
 from etcd_resize.model.certificates.certificate_operations import CertificateListing
+from etcd_resize.model.change_record import CHANGE_LOG_MARKER, ChangeRecord, format_change_record
 from etcd_resize.model.formats.serialization import to_dict, to_json
-from etcd_resize.model.health.report import DEGRADED, HealthReport, StoredMember
+from etcd_resize.model.health.report import DEGRADED, HealthReport, ReportedMember, StoredMember
 from etcd_resize.model.maintenance.maintenance_operations import PrefixUsageReport
 from etcd_resize.model.recovery.snapshots import SnapshotCheckResult
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.cloud.resource_inventory import Inventory
+from etcd_resize_cli.diagnosis import health_log
 
 JSON_COMMANDS = (
     "status",
@@ -38,6 +41,8 @@ JSON_COMMANDS = (
     "status --by-prefix",
     "list",
     "client list",
+    "logs health",
+    "logs --changes",
 )
 """The commands that print a document if ``--json`` is added."""
 SAMPLE_VALUES = {str: "1", int: 1, float: 0.01, bool: True, Any: "1"}
@@ -146,13 +151,24 @@ def _respond(stack_status: str, operation: str, request: Mapping[str, Any]) -> A
         "DescribeStacks": {"Stacks": [stack]},
         "DescribeStackEvents": {"StackEvents": [event]},
         "DescribeInstances": {"Reservations": [{"Instances": [instance]}]},
-        "FilterLogEvents": {"events": []},
+        "FilterLogEvents": {"events": _build_log_events(request.get("filterPattern", ""))},
         "GetTemplate": {"TemplateBody": {"Resources": resources}},
         "GetTemplateSummary": {"ResourceTypes": ["Custom::EtcdCluster"]},
     }
     if operation not in responses:
         raise ClientError({"Error": {"Code": "AccessDenied", "Message": "not in the sample"}}, operation)
     return responses[operation]
+
+
+def _build_log_events(pattern: str) -> list[dict[str, Any]]:
+    """Build the events that a search with this filter pattern finds."""
+    member = {"message": "member", "member": MEMBER.name, "seen": to_dict(build_sample(ReportedMember))}
+    report = {"message": "cluster is degraded", "seen": {"state": DEGRADED}}
+    messages = {
+        CHANGE_LOG_MARKER: [format_change_record(build_sample(ChangeRecord))],
+        health_log.FILTER_PATTERN: [json.dumps({**line, "request": "1"}) for line in (member, report)],
+    }
+    return [{"timestamp": int(time.time() * 1000), "message": text} for text in messages.get(pattern, ())]
 
 
 def _build_function_response(function: str) -> Any:

@@ -11,6 +11,7 @@ EXAMPLES = {
     "why": {"": "etcd-resize why"},
     "logs": {
         "": "etcd-resize logs etcd-2 --hours 6",
+        "Show the health checks of the last week": "etcd-resize logs health --since 7d",
     },
     "deploy": {
         "Create a cluster of three members in the default VPC": "etcd-resize deploy ClusterSize=3",

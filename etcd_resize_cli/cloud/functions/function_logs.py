@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-import time
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from typing import Any
 
@@ -13,17 +13,22 @@ from etcd_resize.model.membership import strip_member_ids
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, WAIT_LOG_PREFIX, parse_first_step_from_log_line
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.session.account import Account
+from etcd_resize_cli.cloud.session.background import start_read
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.terminal.activity import report_activity
 
 RUNTIME_LINE_PATTERN = re.compile(r"(?:START|END|INIT_START) ")
 """The lines that the Lambda runtime writes before and after each invocation."""
 LOG_PREFIX_PATTERN = re.compile(r"^\[(\w+)\]\t\S+(?: \S+)?\t(?:[0-9a-f-]{36}\t)?")
 WAIT_LINE_INTERVAL_MILLISECONDS = 10_000
 """The minimum time between two lines about waits, whose reasons can change with each measurement."""
+SLICE_SECONDS = 12 * 3600
+"""A longer period is read in slices of this length, because the pages of one search can only be fetched in turn."""
+CONCURRENT_SLICES = 5
 
 
 def fetch_log_events(
-    account: Account, stack: Stack, function: str, since: float, **query: str
+    account: Account, stack: Stack, function: str, since: float, **query: object
 ) -> Iterator[Any]:
     """Return the CloudWatch log events of one of the stack's Lambda functions, oldest first.
 
@@ -33,15 +38,53 @@ def fetch_log_events(
     return paginate(account.client("logs"), "filter_log_events", "events", **request, **query)
 
 
-def read_log_lines(account: Account, stack: Stack, function: str, hours: float) -> Iterator[str]:
-    """Yield the lines that a function has logged in the last ``hours``, with local timestamps, oldest first."""
+def stream_log_events(
+    account: Account, stack: Stack, function: str, since: float, until: float, **query: object
+) -> Iterator[Any]:
+    """Yield a function's log events between two times, oldest first, and hold only a few slices in memory.
+
+    Raise CommandError if the log does not exist.
+    """
+
+    def search(start: float, end_milliseconds: int) -> Iterator[Any]:
+        return fetch_log_events(account, stack, function, start, endTime=end_milliseconds, **query)
+
     try:
-        for event in fetch_log_events(account, stack, function, time.time() - hours * 3600):
-            if not RUNTIME_LINE_PATTERN.match(event["message"]):
-                timestamp = datetime.fromtimestamp(event["timestamp"] / 1000).astimezone()
-                yield f"{timestamp:%Y-%m-%d %H:%M:%S}  {LOG_PREFIX_PATTERN.sub('', event['message'].rstrip())}"
+        events = search(since, int(until * 1000))
+        if until - since <= SLICE_SECONDS:
+            yield from events
+        elif first_event := next(events, None):  # The period can begin long before the log does.
+            yield from _read_slices(search, max(since, first_event["timestamp"] // 1000), until)
     except account.client("logs").exceptions.ResourceNotFoundException as error:
         raise CommandError(f"there is no log /aws/lambda/{stack.name}-etcd-{function}") from error
+
+
+def _read_slices(search: Callable[[float, int], Iterator[Any]], since: float, until: float) -> Iterator[Any]:
+    """Yield the events of consecutive slices of a period, while the next slices are read in the background."""
+    starts = range(int(since), int(until) + 1, SLICE_SECONDS)
+    reads: deque[Callable[[], list[Any]]] = deque()
+
+    def read_slice(start: int) -> list[Any]:
+        end_milliseconds = (start + SLICE_SECONDS) * 1000 - 1  # CloudWatch includes both ends.
+        return list(search(max(start, since), min(end_milliseconds, int(until * 1000))))
+
+    for index in range(len(starts)):
+        upcoming = starts[index + len(reads) : index + CONCURRENT_SLICES]
+        reads.extend(start_read(read_slice, start) for start in upcoming)
+
+        with report_activity(f"reading the log, {index / len(starts):.0%} done"):
+            events = reads.popleft()()
+        yield from events
+
+
+def read_log_lines(
+    account: Account, stack: Stack, function: str, since: float, until: float
+) -> Iterator[str]:
+    """Yield the lines that a function has logged between two times, with local timestamps, oldest first."""
+    for event in stream_log_events(account, stack, function, since, until):
+        if not RUNTIME_LINE_PATTERN.match(event["message"]):
+            timestamp = datetime.fromtimestamp(event["timestamp"] / 1000).astimezone()
+            yield f"{timestamp:%Y-%m-%d %H:%M:%S}  {LOG_PREFIX_PATTERN.sub('', event['message'].rstrip())}"
 
 
 class StepReader:

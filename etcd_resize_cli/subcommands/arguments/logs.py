@@ -30,9 +30,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="MEMBER|FUNCTION",
         help=f"a member like etcd-2, or a function (default: provider): {functions}",
     )
-    parser.add_argument(
+    start = parser.add_mutually_exclusive_group()
+    start.add_argument(
         "--hours", type=float, help="how far to look back (default: 1, or 30 days with --changes)"
     )
+    start.add_argument(
+        "--since", metavar="TIME", help='begin at this time, like "2027-01-04 14:05" (local), 20m or 7d'
+    )
+    parser.add_argument("--until", metavar="TIME", help="end at this time (default: now); not for a member")
     parser.add_argument(
         "--saved",
         action="store_true",
@@ -43,6 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="list the changes to users, certificates and members, the restores and repairs, and who asked for each",
     )
+    parser.add_argument("--json", action="store_true", help="print the health checks or the changes as JSON")
 
 
 def _parse_log_source(text: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 from collections import defaultdict
 
@@ -19,11 +20,12 @@ class LogsService:
         return {"logStreams": []}
 
     def filter_log_events(self, request: Document) -> Document:
-        """Return the events since the start time that contain any of the terms of the pattern."""
+        """Return the events that contain any of the pattern's terms. The start and the end time are included."""
         terms = [term.removeprefix("?") for term in shlex.split(request.get("filterPattern", ""))] or [""]
+        start, end = request["startTime"], request.get("endTime", math.inf)
         events = [
             event
             for event in self.events.get(request["logGroupName"], ())
-            if event["timestamp"] >= request["startTime"] and any(term in event["message"] for term in terms)
+            if start <= event["timestamp"] <= end and any(term in event["message"] for term in terms)
         ]
         return {"events": events}
