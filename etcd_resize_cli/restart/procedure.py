@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from concurrent.futures import wait as wait_for_futures
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 
@@ -14,6 +15,7 @@ from rich.console import Console
 from etcd_resize.gate import DisruptionGate
 from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
 from etcd_resize.model.health.report import HealthReport
+from etcd_resize.model.maintenance.maintenance_operations import ReadHealthReport
 from etcd_resize.planning.disruptions import Disruption, Effect
 from etcd_resize.planning.health.assessment import (
     AssessedMember,
@@ -119,9 +121,10 @@ def _restart_batches(
             ),
             console.status("restarting"),
         ):
-            _restart_instances(
-                account, [member.instance.id for member in batch.members if member.instance], user_data
-            )
+            instances = [member.instance.id for member in batch.members if member.instance]
+            with _log_restart(account, stack, batch.members):
+                _restart_instances(account, instances, user_data)
+
             booted_at |= {member.address: time.monotonic() + BOOT_TIMEOUT_SECONDS for member in batch.members}
             if is_majority_switched_off(assessment, names):
                 is_healthy = False
@@ -245,6 +248,24 @@ def _announce_restarts(
         console.print(
             "The restart could not be recorded in the stack's bucket, so it counts towards UnstableMembersAlarm."
         )
+
+
+@contextmanager
+def _log_restart(account: Account, stack: Stack, restarting: Collection[AssessedMember]) -> Iterator[None]:
+    """Have the health function log the outcome of the block for ``logs --changes``, while the instances boot.
+
+    The restart continues if that fails.
+    """
+    has_failed = True
+    try:
+        yield
+        has_failed = False
+    finally:
+        names = [member.name for member in restarting]
+        try:
+            send_request(account, stack, ReadHealthReport(restarted=names, has_restart_failed=has_failed))
+        except denials.CALL_ERRORS as error:
+            denials.dismiss(error)
 
 
 def _restart_instances(account: Account, instances: Collection[str], user_data: bytes | None) -> None:

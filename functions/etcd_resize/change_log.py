@@ -14,9 +14,12 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
+from etcd_resize.cloudformation.changed_settings import list_changed_names, list_changed_settings
+from etcd_resize.cloudformation.properties import SETTINGS_RESOURCE_TYPE
 from etcd_resize.errors import Unfinished
 from etcd_resize.model.change_record import UNKNOWN_CALLER, ChangeRecord, Outcome, format_change_record
 from etcd_resize.model.formats.operation import FunctionOperation
+from etcd_resize.model.records import StoredSettings
 from etcd_resize.planning import change_descriptions as descriptions
 from etcd_resize.planning.change_descriptions import Change
 
@@ -77,13 +80,35 @@ def _log_outcomes(
     if request and (change := descriptions.describe_request(request, response)):
         outcome = descriptions.judge_response(request, response, invocation.error)
         change = descriptions.omit_invalid_subject(change, request, outcome)
-    elif invocation.error and (change := descriptions.describe_failed_stack_event(event, invocation.error)):
+    elif invocation.error and (change := _describe_failed_stack_event(event, invocation.error)):
         outcome = descriptions.judge_error(invocation.error)
     else:
         return
 
     is_partly_done = outcome == Outcome.REFUSED and invocation.attempts
     log_change(change, Outcome.FAILED if is_partly_done else outcome)
+
+
+def _describe_failed_stack_event(event: Mapping[str, Any], error: BaseException) -> Change | None:
+    """Describe a failed event of CloudFormation, with the names of the settings that it was to change."""
+    old = event.get("OldResourceProperties")
+    new = event.get("ResourceProperties")
+
+    names = []
+    is_for_settings = event.get("ResourceType") == SETTINGS_RESOURCE_TYPE
+    if is_for_settings and isinstance(old, Mapping) and isinstance(new, Mapping):
+        names = list_changed_names(old, new)
+    return descriptions.describe_failed_stack_event(event, error, names)
+
+
+def log_stored_settings(previous: StoredSettings | None, current: StoredSettings) -> None:
+    """Log how the settings that were just stored differ from the previous ones. A repeated event logs nothing."""
+    if previous is None or previous.properties == current.properties:
+        return
+
+    settings = list_changed_settings(dict(previous.properties), dict(current.properties))
+    for change in descriptions.describe_stored_update(previous, current, settings):
+        log_change(change, Outcome.DONE)
 
 
 def record_error(error: BaseException) -> None:
@@ -124,6 +149,7 @@ def log_change(change: Change, outcome: Outcome, stack: str = "") -> None:
         outcome,
         invocation.caller,
         stack or invocation.stack,
+        change.settings,
     )
     logger.info("%s", format_change_record(record))
 

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from etcd_resize import change_log, entry
+from etcd_resize.cloudformation.changed_settings import list_changed_settings
 from etcd_resize.errors import Forbidden, GaveUp, InvalidRequest, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.model import plan
 from etcd_resize.model.certificates import certificate_operations as certificates
-from etcd_resize.model.change_record import LOGGING_FUNCTIONS, Outcome, parse_change_record
+from etcd_resize.model.change_record import LOGGING_FUNCTIONS, ChangedSetting, Outcome, parse_change_record
 from etcd_resize.model.formats.operation import FunctionOperation
 from etcd_resize.model.formats.s3_uris import get_file_name
 from etcd_resize.model.formats.serialization import to_dict
@@ -58,6 +59,11 @@ CHANGES: list[tuple[FunctionOperation[Any], str, str]] = [
     (RecoveryRequest(STACK, "run"), "repair cluster", ""),
     (RESTORE, "restore cluster", "1.db"),
     (WRITE, "restore prefix", ""),
+    (
+        maintenance.ReadHealthReport(restarted=("etcd-2",), has_restart_failed=True),
+        "restart instance",
+        "etcd-2",
+    ),
 ]
 Lines = Callable[[], list[tuple[str, ...]]]
 
@@ -282,11 +288,82 @@ def test_resize_lists_its_members(read_lines: Lines) -> None:
         handle_event("resize", STACK_EVENT, lambda size=size: world.resize(size) and None)  # type: ignore[misc]
 
     assert [line for line in read_lines() if "certificate" not in line[0]] == [
+        ("update settings", "ClusterSize", "done", "CloudFormation"),
         ("request first member", "etcd-1", "done", "CloudFormation"),
         ("add learner", "etcd-2", "done", "CloudFormation"),
         ("add member", "etcd-2", "done", "CloudFormation"),
+        ("update settings", "ClusterSize", "done", "CloudFormation"),
         ("remove member", "etcd-2", "done", "CloudFormation"),
     ]
+
+
+def test_replacement_reads_as_one(read_lines: Lines) -> None:
+    world = FakeStack(settings={"Replacements": " ".join(["blue"] * 8)})
+    world.resize(3)
+    earlier_lines = len(read_lines())
+
+    world.resize(3, AutomaticReplacement="1-2,7")
+
+    assert [line[:2] for line in read_lines()[earlier_lines:]] == [
+        ("begin replacement", "etcd-2"),
+        ("add new learner", "etcd-2"),
+        ("add new member", "etcd-2"),
+        ("remove old member", "etcd-2"),
+    ]
+
+
+def test_update_and_rollback_have_one_line_each_although_their_events_repeat(read_lines: Lines) -> None:
+    world = FakeStack()
+    world.resize(3)
+    settings = dict(world.settings)
+    earlier_lines = len(read_lines())
+
+    for _ in range(2):
+        world.send_settings_event(ClusterSize="5")
+    for _ in range(2):
+        world.roll_back_settings(settings)
+
+    assert [line[:2] for line in read_lines()[earlier_lines:]] == [
+        ("update settings", "ClusterSize"),
+        ("roll back settings", "ClusterSize"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "shown"),
+    [
+        ("ClusterSize", "5", "3", ("5", "3")),
+        ("EtcdVersion", "", f"v3.6.5#sha256={'a' * 64}", ("", "3.6.5")),
+        ("InstanceType", PRIVATE, "t4g.small", ()),
+        ("EtcdUser", "", PRIVATE, ()),
+        ("EtcdOptions", "", "log-level=warn", ()),
+        ("BaseUserData", "", "c2VjcmV0", ()),
+    ],
+)
+def test_only_public_and_valid_values_are_shown(
+    name: str, old: str, new: str, shown: tuple[str, ...]
+) -> None:
+    assert list_changed_settings({name: old}, {name: new}) == [ChangedSetting(name, *shown)]
+
+
+def test_refused_update_names_its_settings_without_values(
+    read_lines: Lines, caplog: pytest.LogCaptureFixture
+) -> None:
+    event = STACK_EVENT | {
+        "ResourceType": "Custom::EtcdSettings",
+        "OldResourceProperties": {"InstanceType": "t4g.small", "ClientCertAuth": "on"},
+        "ResourceProperties": {"InstanceType": f"{PRIVATE}.large", PRIVATE: "1"},
+    }
+
+    handle_event("resize", event, lambda: change_log.record_error(Refused("no such type", "")))
+
+    assert read_lines() == [("update stack", "InstanceType", "refused", "CloudFormation")]
+    assert PRIVATE not in caplog.text
+
+
+def test_restart_is_done_although_the_health_check_fails(read_lines: Lines) -> None:
+    send(maintenance.ReadHealthReport(restarted=["etcd-1", "etcd-2"]), Unanswered("lost"))
+    assert read_lines() == [("restart instance", "etcd-1,etcd-2", "done", ARN)]
 
 
 def test_creation_from_a_snapshot_names_the_snapshot_once(read_lines: Lines) -> None:
@@ -351,7 +428,7 @@ def test_invalid_name_is_not_logged(
         fields: dict[str, Any] = {
             name: (text,) if isinstance(value, tuple) else text
             for name, value in vars(operation).items()
-            if isinstance(value, str) or (name == "members" and isinstance(value, tuple))
+            if isinstance(value, str) or (name in {"members", "restarted"} and isinstance(value, tuple))
         }
         send(replace(operation, **fields), result)  # type: ignore[type-var]
 

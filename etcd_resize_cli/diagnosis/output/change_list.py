@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -12,6 +13,8 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.model.change_record import (
     CHANGE_LOG_MARKER,
     LOGGING_FUNCTIONS,
+    ROLLBACK_ACTIONS,
+    ChangedSetting,
     ChangeRecord,
     parse_change_record,
 )
@@ -28,6 +31,8 @@ from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
 HOURS_PER_DAY = 24
 DEFAULT_HOURS = 30 * HOURS_PER_DAY
+ROLLED_BACK = "rolled back"
+"""The outcome that the list shows for an update that a later line has undone."""
 _HEADER = ("TIME (UTC)", "ACTION", "SUBJECT", "OUTCOME", "CALLER")
 
 
@@ -44,6 +49,7 @@ def print_changes(
     If a log cannot be read, print the changes in the others, and then raise CommandError.
     """
     changes, errors = _fetch_changes(account, stack, max(since, 0), until)
+    changes = _mark_rolled_back_updates(changes)
     hours = round((time.time() - since) / 3600, 2)
 
     if as_json:
@@ -103,6 +109,23 @@ def _search_log(
     return changes
 
 
+def _mark_rolled_back_updates(changes: list[_LoggedChange]) -> list[_LoggedChange]:
+    """Return the changes with the outcome ``ROLLED_BACK`` for each update that a rollback has undone."""
+    marked = list(changes)
+    last_updates: dict[tuple[str, str], int] = {}
+
+    for index, (_, record) in enumerate(changes):
+        if record.action in ROLLBACK_ACTIONS:
+            last_updates[record.stack, ROLLBACK_ACTIONS[record.action]] = index
+        elif (record.stack, record.action) in last_updates:
+            update_index = last_updates.pop((record.stack, record.action))
+            milliseconds, update = changes[update_index]
+            if update.subject == record.subject:
+                marked[update_index] = _LoggedChange(milliseconds, replace(update, outcome=ROLLED_BACK))
+
+    return marked
+
+
 def _build_document(change: _LoggedChange, stack: Stack) -> dict[str, Any]:
     """Return the JSON object of a change."""
     timestamp = datetime.fromtimestamp(change.milliseconds / 1000, UTC)
@@ -118,11 +141,21 @@ def _format_row(change: _LoggedChange, stack: Stack) -> tuple[str, ...]:
     record = change.record
     timestamp = datetime.fromtimestamp(change.milliseconds / 1000, UTC)
 
-    subject = format_name(record.subject) or "-"
+    settings = ", ".join(map(_format_setting, record.settings))
+    subject = settings or format_name(record.subject) or "-"
     if record.stack not in {"", stack.name}:
         subject += f" (stack {format_name(record.stack)})"
 
     return f"{timestamp:%Y-%m-%d %H:%M:%S}", record.action, subject, record.outcome, record.caller
+
+
+def _format_setting(setting: ChangedSetting) -> str:
+    """Return the name of a setting, followed by its old and new value if the log has them."""
+    if setting.old is None or setting.new is None:
+        return format_name(setting.name)
+
+    old, new = (format_name(value) or "''" for value in (setting.old, setting.new))
+    return f"{format_name(setting.name)} {old} -> {new}"
 
 
 def _format_period(hours: float) -> str:

@@ -1,7 +1,8 @@
 """Define the log lines from which ``etcd-resize logs --changes`` lists who has changed what.
 
 Other releases read these lines, so the marker and the JSON keys must never change. Every reader of the account can see
-them, so they have no key, prefix, value or password. For that reason, they have no error message either.
+them, so they have no key, prefix or value from etcd, and no password. For that reason, they have no error message
+either.
 """
 
 from __future__ import annotations
@@ -22,6 +23,11 @@ CALLER_KEY = "caller"
 """The key of an event under which the command states the ARN of its IAM identity."""
 UNKNOWN_CALLER = "unknown"
 
+UPDATE_SETTINGS = "update settings"
+BEGIN_REPLACEMENT = "begin replacement"
+ROLLBACK_ACTIONS = {UPDATE_SETTINGS: "roll back settings", BEGIN_REPLACEMENT: "roll back replacement"}
+"""The actions with which a stack update begins. Each maps to the action that undoes it."""
+
 
 class Outcome(StrEnum):
     """How a change has ended."""
@@ -34,6 +40,15 @@ class Outcome(StrEnum):
 
 
 @dataclass(frozen=True)
+class ChangedSetting:
+    """A property of ``Custom::EtcdSettings`` that an update changes. The values are None if they are not shown."""
+
+    name: str
+    old: str | None = None
+    new: str | None = None
+
+
+@dataclass(frozen=True)
 class ChangeRecord:
     """One change, or one attempt at it."""
 
@@ -43,6 +58,8 @@ class ChangeRecord:
     caller: str
     stack: str = ""
     """The name of the changed stack, if the event has it. Several stacks can share the provider function."""
+    settings: tuple[ChangedSetting, ...] = ()
+    """The settings that change. The subject repeats their names for release 0.21, which ignores this key."""
 
 
 def format_change_record(record: ChangeRecord) -> str:

@@ -8,7 +8,7 @@ password. A user can type any of them in place of a name, so each subject passes
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from etcd_resize.errors import (
@@ -24,12 +24,21 @@ from etcd_resize.errors import (
 from etcd_resize.model import plan
 from etcd_resize.model.aws.stack_description import parse_stack_name
 from etcd_resize.model.certificates import certificate_operations as certificates
-from etcd_resize.model.change_record import CALLER_KEY, UNKNOWN_CALLER, Outcome
+from etcd_resize.model.change_record import (
+    BEGIN_REPLACEMENT,
+    CALLER_KEY,
+    ROLLBACK_ACTIONS,
+    UNKNOWN_CALLER,
+    UPDATE_SETTINGS,
+    ChangedSetting,
+    Outcome,
+)
 from etcd_resize.model.formats.operation import FunctionOperation
 from etcd_resize.model.formats.serialization import from_dict
 from etcd_resize.model.health.divergence import IsolationRequest
 from etcd_resize.model.maintenance import maintenance_operations as maintenance
 from etcd_resize.model.membership import Member, format_hex_id
+from etcd_resize.model.records import StoredSettings
 from etcd_resize.model.recovery import prefix_restore
 from etcd_resize.model.recovery.request import RecoveryRequest
 from etcd_resize.planning.access.users import USER_NAME_PATTERN
@@ -42,7 +51,6 @@ UNLOGGED_REQUESTS = frozenset[type](
         maintenance.CreateSnapshot,
         maintenance.DefragmentAll,
         maintenance.Idle,
-        maintenance.ReadHealthReport,
         maintenance.SnapshotAndAutoDefragment,
         maintenance.SurveyOldMembers,
         maintenance.UploadMemberLogs,
@@ -57,6 +65,7 @@ UNLOGGED_REQUESTS = frozenset[type](
         maintenance.CheckHealth,
     }
 )
+_REPLACEMENT_PROPERTIES = frozenset({"Replacements", "AutomaticReplacement"})
 _REFUSAL_KEYS = frozenset({"Refused", "Nothing"})
 _IDENTITY_PATTERN = re.compile(r"arn:aws[a-z-]{0,12}:(?:iam|sts)::[0-9]{12}:[!-~]{1,600}")
 _STACK_NAME_PATTERN = re.compile(r"[A-Za-z0-9-]{1,128}")
@@ -67,6 +76,7 @@ class Change(NamedTuple):
 
     action: str
     subject: str = ""
+    settings: tuple[ChangedSetting, ...] = ()
 
 
 def identify_caller(event: Mapping[str, Any]) -> str:
@@ -163,6 +173,8 @@ def describe_request(request: FunctionOperation[Any], response: Mapping[str, Any
             return Change("compact history")
         case maintenance.RemoveOldMember():  # A removal has its own line, which names the member.
             return None if "Steps" in response else Change("remove old member")
+        case maintenance.ReadHealthReport():
+            return Change("restart instance", ",".join(request.restarted)) if request.restarted else None
         case certificates.RenewCertificate():
             return Change("renew certificate", request.name)
         case certificates.IssueCertificate():
@@ -188,20 +200,58 @@ def omit_invalid_subject(change: Change, request: FunctionOperation[Any], outcom
     """
     if isinstance(request, IsolationRequest):  # It is also done if it names an unknown member.
         is_valid = all(USER_NAME_PATTERN.fullmatch(name) for name in request.members)
+    elif isinstance(request, maintenance.ReadHealthReport):  # The function does not look these members up.
+        is_valid = all(USER_NAME_PATTERN.fullmatch(name) for name in request.restarted)
     else:
         is_valid = outcome == Outcome.DONE or bool(USER_NAME_PATTERN.fullmatch(change.subject))
     return change if is_valid else Change(change.action)
 
 
-def describe_failed_stack_event(event: Mapping[str, Any], error: BaseException) -> Change | None:
+def describe_failed_stack_event(
+    event: Mapping[str, Any], error: BaseException, changed_names: Sequence[str]
+) -> Change | None:
     """Describe the operation that an error has ended, or return None unless the event is CloudFormation's.
 
-    A successful event has no line of its own, because most change no member.
+    The settings that it was to change are listed without values, because a refused value may be a misplaced secret.
     """
     request_type = event.get("RequestType")
     if request_type not in ("Create", "Update", "Delete") or isinstance(error, Unfinished):
         return None
-    return Change(f"{str(request_type).lower()} stack")
+
+    settings = [ChangedSetting(name) for name in changed_names]
+    return _describe_settings(f"{str(request_type).lower()} stack", settings)
+
+
+def describe_stored_update(
+    previous: StoredSettings, current: StoredSettings, settings: Sequence[ChangedSetting]
+) -> list[Change]:
+    """Describe the settings that an update or a rollback has stored, and the members that it replaces."""
+    replaced = _list_replaced_members(previous, current)
+    if replaced:
+        settings = [setting for setting in settings if setting.name not in _REPLACEMENT_PROPERTIES]
+
+    changes = []
+    if settings:
+        changes.append(_describe_settings(UPDATE_SETTINGS, settings))
+    if replaced:
+        changes.append(Change(BEGIN_REPLACEMENT, ",".join(replaced)))
+
+    if current.origin == "rollback":
+        return [change._replace(action=ROLLBACK_ACTIONS[change.action]) for change in changes]
+    return changes
+
+
+def _describe_settings(action: str, settings: Sequence[ChangedSetting]) -> Change:
+    return Change(action, ",".join(setting.name for setting in settings), tuple(settings))
+
+
+def _list_replaced_members(previous: StoredSettings, current: StoredSettings) -> list[str]:
+    """Return the names of the members that both settings have, and whose replacement markers have changed."""
+    cluster = dict(current.properties)["ClusterName"]
+    size = min(int(dict(record.properties)["ClusterSize"]) for record in (previous, current))
+
+    markers = zip(current.previous_markers.current[:size], current.markers.current, strict=False)
+    return [f"{cluster}-{number}" for number, (old, new) in enumerate(markers, 1) if old != new]
 
 
 def _describe_recovery(request: RecoveryRequest, response: Mapping[str, Any]) -> Change | None:
@@ -238,20 +288,25 @@ def _get_file_name(uri: str) -> str:
     return uri.partition("?")[0].rpartition("/")[2]
 
 
-def describe_step(step: plan.Step) -> Change | None:  # noqa: C901, PLR0911 - one case for each step
+def describe_step(  # noqa: C901, PLR0911 - one case for each step
+    step: plan.Step, generations: Mapping[str, plan.Generation] | None = None
+) -> Change | None:
     """Describe how a step changes a member, or return None if it does not.
 
-    An action begins with "request" if the step does not wait for its effect.
+    An action begins with "request" if the step does not wait for its effect. ``generations`` is that of the plan.
     """
     match step:
         case plan.JoinCommand(state="new"):
             return Change("request first member", step.desired.name)
         case plan.AddLearner():
-            return Change("add learner", step.identity.name)
+            learner = _add_generation("learner", [step.identity.address], generations)
+            return Change(f"add {learner}", step.identity.name)
         case plan.Promote():
-            return Change("add member", _get_member_name(step.member))
+            member = _add_generation("member", step.member.hosts, generations)
+            return Change(f"add {member}", _get_member_name(step.member))
         case plan.RemoveMember():
-            return Change("remove member", _get_member_name(step.member))
+            member = _add_generation("member", step.member.hosts, generations)
+            return Change(f"remove {member}", _get_member_name(step.member))
         case plan.RestartMember() | plan.Drain():
             return Change("restart member", _get_member_name(step.member))
         case plan.RenewMemberCertificate():
@@ -269,6 +324,16 @@ def describe_step(step: plan.Step) -> Change | None:  # noqa: C901, PLR0911 - on
     return None
 
 
+def _add_generation(
+    noun: str, addresses: Iterable[str], generations: Mapping[str, plan.Generation] | None
+) -> str:
+    """Put "old" or "new" before the noun if the member with these addresses takes part in a replacement."""
+    for address in addresses:
+        if generations and address in generations:
+            return f"{generations[address]} {noun}"
+    return noun
+
+
 def _get_member_name(member: Member) -> str:
     """Return the name of a member, or its ID if it has never started."""
     return member.name or format_hex_id(member.id)
@@ -278,6 +343,9 @@ def judge_response(
     request: FunctionOperation[Any], response: Mapping[str, Any], error: BaseException | None
 ) -> Outcome:
     """Return the outcome of a request. ``error`` is what the function has raised, or has put into the response."""
+    if isinstance(request, maintenance.ReadHealthReport):  # The command has made the change itself.
+        return Outcome.FAILED if request.has_restart_failed else Outcome.DONE
+
     is_complete = not (error or response.keys() & {*_REFUSAL_KEYS, *request.refusal_keys})
 
     if isinstance(request, prefix_restore.WriteKeys):  # A refusal can follow the first batches.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import threading
 from dataclasses import replace
@@ -9,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.model.certificates.certificate_operations import RenewStackCertificates
-from etcd_resize.model.change_record import ChangeRecord, format_change_record
+from etcd_resize.model.change_record import ChangedSetting, ChangeRecord, format_change_record
 from etcd_resize_cli.cloud.cloudformation.stacks import get_project_stack
 from etcd_resize_cli.cloud.functions.invocations import send_request
 from tests.support.account.clusters import add_cluster, create_account
@@ -65,6 +66,38 @@ def test_changes_of_30_days_are_merged_by_time_in_one_round_trip() -> None:
 
     rounds = list_round_trips(account, lambda: account.run(COMMAND))
     assert rounds[1:] == [["filter_log_events"] * 3]
+
+
+def test_update_shows_its_values_and_whether_it_was_rolled_back() -> None:
+    account = create_account("etcd")
+    settings = (ChangedSetting("ClusterSize", "5", "3"), ChangedSetting("BaseUserData"))
+    update = ChangeRecord("update settings", "ClusterSize,BaseUserData", "done", ARN, "etcd", settings)
+    for record in (
+        update,
+        update,
+        replace(update, stack="other"),
+        replace(update, action="roll back settings"),
+    ):
+        add_log_line(account, "resize", format_change_record(record))
+
+    changes = json.loads(account.run(f"{COMMAND} --json").stdout)
+
+    assert [change["outcome"] for change in changes] == ["done", "rolled back", "done", "done"]
+    assert changes[0]["settings"] == [
+        {"name": "ClusterSize", "old": "5", "new": "3"},
+        {"name": "BaseUserData", "old": None, "new": None},
+    ]
+    assert "  ClusterSize 5 -> 3, BaseUserData  " in account.run(COMMAND).stdout
+
+
+def test_record_of_the_previous_release_is_listed() -> None:
+    account = create_account("etcd")
+    document = {"action": "add user", "subject": "orders", "outcome": "done", "caller": ARN, "stack": ""}
+    add_log_line(account, "upkeep", f"etcd_resize_change {json.dumps(document)}")
+
+    (change,) = json.loads(account.run(f"{COMMAND} --json").stdout)
+
+    assert change == {**document, "time": change["time"], "stack": "etcd", "settings": []}
 
 
 def test_search_continues_after_an_empty_page() -> None:

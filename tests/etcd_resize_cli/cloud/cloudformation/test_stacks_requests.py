@@ -92,6 +92,8 @@ RECORDING: list[tuple[FunctionOperation[Any], str, dict[str, Any], dict[str, Any
     (upkeep.CheckHealth(), "health", {}, {"text": ["healthy"]}),
     (upkeep.ReadHealthReport(), "health", {"action": "look", "test_write": False}, {"text": ["healthy"]}),
     (upkeep.ReadHealthReport(test_write=True), "health", {"action": "look", "test_write": True}, {"text": []}),
+    (upkeep.ReadHealthReport(restarted=["etcd-2"], has_restart_failed=True), "health",
+     {"action": "look", "restarted": ["etcd-2"], "has_restart_failed": True}, {"text": []}),
     (certificates.RenewStackCertificates(), "resize", {"renew": True}, {"etcd/stacks/etcd": "etcd-1"}),
     (certificates.ListCertificates("s"), "resize", {"client": {"stack": "s", "action": "list", "name": ""}},
      {"Certificates": [CERTIFICATE]}),
