@@ -28,7 +28,6 @@ from etcd_resize_cli.cloud.cloudformation.retained_resources import build_retain
 from etcd_resize_cli.cloud.cloudformation.stack_kinds import StackKind
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack, get_cluster_stack
 from etcd_resize_cli.cloud.ec2 import instance_power
-from etcd_resize_cli.cloud.iam.roles import ROLE_COMMAND, choose_role_prefix
 from etcd_resize_cli.cloud.resource_inventory import list_resources
 from etcd_resize_cli.cloud.s3.stored_state import open_state_store
 from etcd_resize_cli.cloud.session import denials
@@ -57,7 +56,7 @@ from etcd_resize_cli.deletion.running_update import require_no_running_update
 from etcd_resize_cli.deployment import hcl
 from etcd_resize_cli.deployment.checks.termination_protection import require_no_termination_protection
 from etcd_resize_cli.deployment.messages import failure_report
-from etcd_resize_cli.deployment.roles import role_stacks, service_roles
+from etcd_resize_cli.deployment.roles import service_roles
 from etcd_resize_cli.diagnosis import leftovers, members
 from etcd_resize_cli.diagnosis.actions import Subcommand, format_actions
 from etcd_resize_cli.errors import CommandError
@@ -117,19 +116,7 @@ def delete_cluster(
         notes.enter_context(report_if_interrupted(cleanup_note, *report.list_interruption_notes()))
         deletion.delete_stack(report_early)
 
-    if global_options.stack is None and _is_role_selected_by_name(account, stack):
-        console.print(f"The service role remains. If you need no more clusters, run {ROLE_COMMAND} --delete")
-
     report.print_final()
-
-
-def _is_role_selected_by_name(account: Account, stack: Stack) -> bool:
-    """Return whether ``etcd-resize role`` selects the role of a deleted stack, and not another one."""
-    if stack.options.get("RoleARN"):
-        with denials.skip_on_error("look up the service role", warn_if_denied=False):
-            prefix = choose_role_prefix(account, stack.name, None)
-            return role_stacks.uses_role(prefix, stack.options)
-    return False
 
 
 class _Deletion:

@@ -23,9 +23,8 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal.output import print_text
 
 WAIT_NOTICE = (
-    "AWS is still deleting the rest of the stack, and can need 30 minutes to free the functions' network interfaces."
-    " Ctrl-C now loses nothing. Wait only to create the stack again, to purge it, or to delete its service role or"
-    " its VPC."
+    "The stack's members are gone, and Ctrl-C now loses nothing. AWS can need 30 more minutes for the rest. Wait only"
+    " to create the stack again, to purge it, or to delete its service role or its VPC."
 )
 
 
@@ -81,7 +80,6 @@ class DeletionReport:
             if catalog is None or catalog.last_recovery is None:
                 return False
 
-        print_text("The stack's members are gone.")
         recreation = self._print_and_save(catalog)
         saved_data.print_restore_command(recreation, self._restore_options)
         print_text(WAIT_NOTICE, flush=True)

@@ -42,7 +42,9 @@ def describe_remaining_differences(
         outdated = describe_outdated_members(stack, prediction.add_markers(requested), get_state(), image)
     else:
         outdated = _describe_possibly_outdated_members(stack, requested)
-    return [*describe_kept_parameters(stack, requested), outdated]
+
+    lines = list(describe_kept_parameters(stack, requested))
+    return [*lines, outdated] if outdated else lines
 
 
 def describe_kept_parameters(stack: Stack, listed: Collection[str]) -> Iterator[str]:
@@ -73,7 +75,8 @@ def describe_outdated_members(
 ) -> str:
     """Say which members would still run with old settings after a deployment, and how to replace them.
 
-    ``state`` is None if it cannot be read. ``image`` is the ID of the image for new members, or empty if it is unknown.
+    Return an empty string if there are none. ``state`` is None if it cannot be read. ``image`` is the ID of the image
+    for new members, or empty if it is unknown.
     """
     kept_names = risks.list_kept_members(stack, requested)
     settings = _predict_launch_settings(stack, requested, image)
@@ -87,7 +90,7 @@ def describe_outdated_members(
         return _describe_possibly_outdated_members(stack, requested)
 
     if outdated == "none":
-        return "Afterwards, no member runs with old settings."
+        return ""
 
     remedy = _advise_replacement(stack)
     if ADVERTISED_NAME in outdated:

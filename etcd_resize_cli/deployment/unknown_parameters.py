@@ -1,10 +1,11 @@
-"""Warn about the parameters in a samconfig file that the template lacks, which sam ignores without a message."""
+"""Warn about the parameters in a samconfig file that sam ignores without a message: unknown and repeated ones."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
 
+from etcd_resize.model.formats.text import format_name
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.command_line.global_options import GlobalOptions
 from etcd_resize_cli.deployment import parameters, release_template
@@ -32,7 +33,7 @@ def warn_about_unknown_parameters(
 
 
 def describe_unknown_parameters(environment: Environment, stack: Stack | None) -> Iterator[str]:
-    """Yield a warning for each unknown parameter. Raise CommandError if the environment's list cannot be parsed.
+    """Yield a warning for each unknown or repeated parameter. Raise CommandError if the list cannot be parsed.
 
     The stack may have an edited template, and the next deployment may bring this release, so both count.
     """
@@ -46,3 +47,12 @@ def describe_unknown_parameters(environment: Environment, stack: Stack | None) -
         if name not in known:
             reason = parameters.describe_unknown_name(name, known, min_similarity=0)
             yield f"Warning: sam ignores a part of {environment.describe_location(OVERRIDES_KEY)}, because {reason}"
+
+    yield from describe_repeated_parameters(environment)
+
+
+def describe_repeated_parameters(environment: Environment) -> Iterator[str]:
+    """Yield a warning for each parameter that a file lists twice, as it can after a merge."""
+    location = environment.describe_location(OVERRIDES_KEY)
+    for name in environment.list_repeated_parameters():
+        yield f"Warning: {location} lists {format_name(name)} more than once. The last value applies, so keep only one."

@@ -58,6 +58,12 @@ class Environment:
         """Return the stack parameters that the environment sets."""
         return self.parse_setting(OVERRIDES_KEY, resolve_overrides)
 
+    def list_repeated_parameters(self) -> list[str]:
+        """Return the parameters that the environment lists twice, or that one of its included files does."""
+        repeated: set[str] = set()
+        self.parse_setting(OVERRIDES_KEY, partial(resolve_overrides, repeated=repeated))
+        return sorted(repeated)
+
     def parse_setting(self, key: str, parse: Callable[[object], Value]) -> Value:
         """Parse a setting, which is None if it is absent. Raise CommandError if ``parse`` rejects it."""
         try:
@@ -97,11 +103,11 @@ def read_environments(file: Path) -> dict[str, Environment]:
         raise CommandError(f"cannot read {file}: {error}") from error
 
 
-def resolve_overrides(setting: object) -> dict[str, str]:
+def resolve_overrides(setting: object, repeated: set[str] | None = None) -> dict[str, str]:
     """Return the stack parameters in the value of ``parameter_overrides``, and in the files that it includes.
 
     As in sam, a path is relative to the included file that contains it, or else to the current folder. Raise
-    ValueError for a value or a file that cannot be used.
+    ValueError for a value or a file that cannot be used. The names that one file lists twice are added to ``repeated``.
     """
     included_sizes: list[int] = []
 
@@ -113,11 +119,11 @@ def resolve_overrides(setting: object) -> dict[str, str]:
             text, document = _read_document(file)
             included_sizes.append(len(text))
             _check_inclusions(included_sizes)
-            return values.parse_overrides(document, partial(include_file, (*parents, file)))
+            return values.parse_overrides(document, partial(include_file, (*parents, file)), repeated)
         except ValueError as error:
             raise ValueError(f"{file}: {error}") from error
 
-    return values.parse_overrides(setting, partial(include_file, ()))
+    return values.parse_overrides(setting, partial(include_file, ()), repeated)
 
 
 def _check_inclusions(sizes: Sequence[int]) -> None:

@@ -41,27 +41,26 @@ class UnquotedScalar(str):
     __slots__ = ()
 
 
-def parse_overrides(setting: object, include_file: Callable[[str], Mapping[str, str]]) -> dict[str, str]:
+def parse_overrides(
+    setting: object, include_file: Callable[[str], Mapping[str, str]], repeated: set[str] | None = None
+) -> dict[str, str]:
     """Return the stack parameters in the value of ``parameter_overrides``. A later value replaces an earlier one.
 
-    ``include_file`` returns the parameters of the file whose path follows ``file://``.
+    ``include_file`` returns the parameters of the file whose path follows ``file://``. The names that the
+    setting itself lists twice are added to ``repeated``. Overriding an included value is no repetition.
     """
     parameters: dict[str, str] = {}
+    own_names: set[str] = set()
+
     for item in _list_items(setting):
-        if isinstance(item, Mapping):
-            for name, value in item.items():
-                if name != INCLUDE_KEY:
-                    parameters[str(name)] = _format_mapping_value(name, value)
-                elif isinstance(value, str | list):
-                    parameters |= parse_overrides(value, include_file)
-                else:
-                    raise ValueError(
-                        f"{INCLUDE_KEY} must be a string like {FILE_SCHEME}a.yaml, or a list of them"
-                    )
-        elif (text := _require_string(item)).startswith(FILE_SCHEME):
-            parameters |= include_file(text.removeprefix(FILE_SCHEME))
-        else:
-            parameters.update(_split_overrides(text))
+        for name, value, is_included in _iter_overrides(item, include_file, repeated):
+            parameters[name] = value
+            if is_included:
+                own_names.discard(name)
+            elif name not in own_names:
+                own_names.add(name)
+            elif repeated is not None:
+                repeated.add(name)
 
         if len(parameters) > MAX_PARAMETERS:
             raise ValueError(
@@ -70,6 +69,28 @@ def parse_overrides(setting: object, include_file: Callable[[str], Mapping[str, 
 
     # Like sam, this removes another pair of quotes for each level of inclusion.
     return {_unquote(name): _unquote(value) for name, value in parameters.items()}
+
+
+def _iter_overrides(
+    item: object, include_file: Callable[[str], Mapping[str, str]], repeated: set[str] | None
+) -> Iterator[tuple[str, str, bool]]:
+    """Yield the name and the value of each parameter in one item of a setting, and whether it is included."""
+    if isinstance(item, Mapping):
+        for name, value in item.items():
+            if name != INCLUDE_KEY:
+                yield str(name), _format_mapping_value(name, value), False
+            elif isinstance(value, str | list):
+                included = parse_overrides(value, include_file, repeated)
+                yield from ((*pair, True) for pair in included.items())
+            else:
+                raise ValueError(
+                    f"{INCLUDE_KEY} must be a string like {FILE_SCHEME}a.yaml, or a list of them"
+                )
+    elif (text := _require_string(item)).startswith(FILE_SCHEME):
+        included = dict(include_file(text.removeprefix(FILE_SCHEME)))
+        yield from ((*pair, True) for pair in included.items())
+    else:
+        yield from ((*pair, False) for pair in _split_overrides(text))
 
 
 def format_overrides(parameters: Mapping[str, str]) -> list[str]:

@@ -26,6 +26,7 @@ from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.checks.release_change import announce_release_change
 from etcd_resize_cli.deployment.messages import risks
 from etcd_resize_cli.deployment.roles import service_roles
+from etcd_resize_cli.deployment.unknown_parameters import describe_repeated_parameters
 from etcd_resize_cli.diagnosis.members import list_instances
 from etcd_resize_cli.diagnosis.output import summary
 from etcd_resize_cli.errors import UpdateError
@@ -73,12 +74,9 @@ def upload_and_deploy(
                 requested.get(roles.PREFIX_PARAMETER, ""),
             )
 
-    if stack := changer.deploy(upload_release, requested, declared):
-        # The deployment has succeeded, even if the next operation already hides the outputs.
-        if endpoints := stack.outputs.get("ClientEndpoints"):
-            changer.echo(f"Clients find the cluster at {endpoints}")
-        if outdated_notice := summary.format_outdated_members_notice(stack.outputs):
-            changer.echo(outdated_notice)
+    stack = changer.deploy(upload_release, requested, declared)
+    if stack and (outdated_notice := summary.format_outdated_members_notice(stack.outputs)):
+        changer.echo(outdated_notice)
 
 
 def apply_environment(changer: StackChanger, environment: Environment) -> tuple[StackChanger, dict[str, str]]:
@@ -87,6 +85,9 @@ def apply_environment(changer: StackChanger, environment: Environment) -> tuple[
     The command line takes precedence. Raise CommandError if a setting cannot be used.
     """
     configured = environment.parse_setting(OVERRIDES_KEY, _parse_declared_overrides)
+    for warning in describe_repeated_parameters(environment):
+        print_to_stderr(warning)
+
     changer = replace(
         changer,
         role=changer.role or environment.get_text("role_arn"),

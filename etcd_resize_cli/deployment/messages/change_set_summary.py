@@ -1,4 +1,4 @@
-"""Describe what a change set would do and cost, for ``--dry-run``. This module does no I/O."""
+"""Describe what a change set would do and cost. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -54,15 +54,16 @@ def summarize_changes(
     etcd does not list, as after a removal by hand. ``keys`` are the snapshots' keys before and after the change.
     ``unnamed`` are the numbers of the members that a changed parameter replaces, or without ``is_certain`` may replace.
     """
-    yield from _describe_member_changes(before, after, changes, absent, unnamed, is_certain=is_certain) or [
-        "no member joins, leaves or is replaced"
-    ]
-    if before and before.trusted_ca_numbers != after.trusted_ca_numbers:
-        yield "restarted, one after the other: the etcd of each member, to load the new certificate authorities"
+    actions = {
+        int(match[1]): change["Action"]
+        for change in changes
+        if (match := MEMBER_LOGICAL_ID_PATTERN.fullmatch(change["LogicalResourceId"]))
+    }
+    member_lines = _describe_member_changes(before, after, actions, absent, unnamed, is_certain=is_certain)
+    yield from member_lines or ["no member joins, leaves or is replaced"]
 
-    for name in sorted(name for name in after if before and before.get(name) != after[name]):
-        scope_note = ", for new members only" if name == "ImageId" else ""
-        yield f"{name}: {_format_value(before, name)} → {_format_value(after, name)}{scope_note}"
+    if before:
+        yield from _describe_parameter_changes(before, after)
 
     old_key, new_key = (
         {SNAPSHOT_KEY_PARAMETER: "" if key == NO_KEY else key.arn or key.label} for key in keys
@@ -84,6 +85,17 @@ def summarize_changes(
             yield f"{verb}: " + ", ".join(
                 f"{change['LogicalResourceId']} ({change['ResourceType']})" for change in matching
             )
+
+
+def summarize_requested_changes(before: StackParameters, after: StackParameters) -> Iterator[str]:
+    """Yield the lines of ``summarize_changes`` that follow from the parameters alone, without a change set."""
+    if before.has_size and after.has_size:
+        actions = dict.fromkeys(range(1, before.size + 1), "Remove")
+        for number in range(1, after.size + 1):
+            actions[number] = "Modify" if number in actions else "Add"
+        yield from _describe_member_changes(before, after, actions)
+
+    yield from _describe_parameter_changes(before, after)
 
 
 def summarize_option_changes(before: Mapping[str, Any], request: Mapping[str, Any]) -> Iterator[str]:
@@ -181,6 +193,16 @@ def find_replaced_member_numbers(
     return sorted(replaced.intersection(numbers))
 
 
+def _describe_parameter_changes(before: StackParameters, after: StackParameters) -> Iterator[str]:
+    """Yield a line for each changed parameter, and one for the restarts that a change causes."""
+    if before.trusted_ca_numbers != after.trusted_ca_numbers:
+        yield "restarted, one after the other: the etcd of each member, to load the new certificate authorities"
+
+    for name in sorted(name for name in after if before.get(name) != after[name]):
+        scope_note = ", for new members only" if name == "ImageId" else ""
+        yield f"{name}: {_format_value(before, name)} → {_format_value(after, name)}{scope_note}"
+
+
 def _format_value(parameters: StackParameters, name: str) -> str:
     """Return a parameter's value for the preview, unless it can hold a secret."""
     if parameters.get(name) and name in SECRET_PARAMETERS:
@@ -212,18 +234,16 @@ def _is_moved_layer(change: ResourceChange, changes: Sequence[ResourceChange]) -
 def _describe_member_changes(
     before: StackParameters,
     after: StackParameters,
-    changes: Sequence[ResourceChange],
-    absent: Collection[str],
-    unnamed: Collection[int],
+    actions: Mapping[int, str],
+    absent: Collection[str] = (),
+    unnamed: Collection[int] = (),
     *,
-    is_certain: bool,
+    is_certain: bool = True,
 ) -> list[str]:
-    """Return lines that name the members which join, rejoin, leave or are replaced."""
-    actions = {
-        int(match[1]): change["Action"]
-        for change in changes
-        if (match := MEMBER_LOGICAL_ID_PATTERN.fullmatch(change["LogicalResourceId"]))
-    }
+    """Return lines that name the members which join, rejoin, leave or are replaced.
+
+    ``actions`` maps each member's number to CloudFormation's action for its nested stack.
+    """
     replaced_numbers = find_replaced_member_numbers(before, after, actions)
     if is_certain:
         replaced_numbers += unnamed

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
 from etcd_resize.model.aws.instances import ImageDescription
-from etcd_resize.model.formats.text import format_hash_comparison_command
+from etcd_resize.model.formats.text import format_command, format_hash_comparison_command
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
     NOSPACE_ALARM,
@@ -477,6 +477,39 @@ def choose_snapshot_source(view: ClusterView, *, avoid: Collection[Member] = ())
 RESTORE_FROM_OFF = "off"
 """The value of ``RestoreFrom`` that starts an empty cluster, even if the previous stack of the same name was
 supposed to restore a snapshot."""
+
+
+def build_cluster_name_error(current: str) -> Refused:
+    """Return the refusal of an update that renames the cluster."""
+    return Refused("ClusterName cannot be changed", f"set it to {current} again")
+
+
+def build_release_downgrade_error(deployed: str, requested: str) -> Refused:
+    """Return the refusal of an update to an earlier release of etcd-resize, which may not understand the state."""
+    return Refused(
+        f"this stack was deployed with release {deployed}, and this is release {requested}",
+        "update your checkout",
+    )
+
+
+def find_tls_error(*, has_tls: bool, wants_tls: bool) -> Refused | None:
+    """Return an error if an update turns TLS on or off, or otherwise None."""
+    if wants_tls == has_tls:
+        return None
+    current = "on" if has_tls else "off"
+    return Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
+
+
+def find_restore_from_error(current: str, requested: str) -> Refused | None:
+    """Return an error if an update names a new snapshot for an existing cluster, which would keep its data."""
+    if requested in {"", RESTORE_FROM_OFF, current}:
+        return None
+    return Refused(
+        "RestoreFrom is only for a new cluster, and this stack has one",
+        'set RestoreFrom="". To get the snapshot\'s data without a deletion, run'
+        f" etcd-resize restore {format_command(requested)} instead. If another stack has taken the"
+        " snapshot, even a deleted one of this name, set --stack to an unused name",
+    )
 
 
 @dataclass(frozen=True)

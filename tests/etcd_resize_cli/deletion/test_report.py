@@ -101,7 +101,6 @@ def test_interruption_after_the_members_are_gone_loses_nothing(
     )
 
     assert RESTORE_COMMAND in terminal.stdout
-    assert "termination protection is off" in terminal.stdout
     assert "Ctrl-C now loses nothing" in terminal.stdout
     assert read_parameters()["SnapshotRetentionDays"] == "365"
     assert "Nothing is lost" in terminal.error

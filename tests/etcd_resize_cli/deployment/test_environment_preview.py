@@ -27,7 +27,6 @@ from tests.support.fakes.recovery.recovery_steps import create_stack
 
 IMAGE = release_template.PLACEHOLDER_IMAGE_ID
 LARGER_TYPE = {"InstanceType": "t4g.large"}
-UP_TO_DATE = "Afterwards, no member runs with old settings."
 REMEDY = "To replace all members in the same deployment, set Members=green in the file."
 
 
@@ -92,7 +91,7 @@ def test_preview_names_the_members_that_keep_old_settings(
 
     line = describe_outdated_members(build_stack(**current), requested, state, IMAGE)
 
-    assert line == (warning if outdated else UP_TO_DATE)
+    assert line == (warning if outdated else "")
 
 
 def test_newer_image_makes_the_members_outdated(state: State) -> None:

@@ -92,6 +92,15 @@ def test_role_of_an_existing_stack_leads_to_no_deployment(account: FakeAccount) 
     assert get_next_command(account.run("etcd-resize role")) == "etcd-resize status"
 
 
+def test_role_names_no_new_stack_beside_existing_ones_unless_it_is_chosen(account: FakeAccount) -> None:
+    add_cluster(account, "etcd-staging")
+    add_cluster(account, "etcd-prod")
+
+    assert get_next_command(account.run("etcd-resize role")) == "etcd-resize list"
+    assert "samconfig --save" in get_next_command(account.run("etcd-resize role --stack etcd-new"))
+    assert "samconfig --save" in get_next_command(account.run("etcd-resize role --prefix orders"))
+
+
 def test_save_names_the_chosen_network_and_the_way_to_the_alarms(account: FakeAccount) -> None:
     printed = account.run(SAVE).stdout
     saved = read_parameters()

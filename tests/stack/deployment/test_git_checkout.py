@@ -136,8 +136,7 @@ def test_readme_commands_work_from_a_fresh_clone_to_deletion(new_account: Playgr
     assert desk.run_commands(["etcdctl get hello --print-value-only"]) == "world\n"
 
     snapshots_bucket = playground.get_outputs(STACK_NAME)["SnapshotsBucket"]
-    printed = desk.run_verbatim([delete_command], answers=f"{STACK_NAME}\n")
-    assert "If you need no more clusters, run etcd-resize role --delete" in printed
+    desk.run_verbatim([delete_command], answers=f"{STACK_NAME}\n")
     desk.run_verbatim(["unset AWS_SESSION_TOKEN", delete_role_command])
     assert_only_the_data_remains(world, snapshots_bucket)
     (sam_bucket,) = {path.partition("/")[0] for path in list_uploaded_objects(playground)}

@@ -6,13 +6,19 @@ import json
 import subprocess
 import sys
 from copy import deepcopy
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from etcd_resize.cloudformation.schemas import list_settings_problems
+from etcd_resize.errors import Refused
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.deployment.checks.changed_settings import check_immutable_parameters
 from etcd_resize_cli.deployment.release_template import evaluate_settings_properties
+from etcd_resize_cli.stack_parameters import StackParameters
 from scripts.history import LATEST_RELEASE, extract_release, list_releases
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED
@@ -66,6 +72,9 @@ def create_account(release: str = "", **parameters: str) -> FakeAccount:
         ("AutoCompactionMode=revision", "must be a number of revisions"),
         ("HeartbeatMilliseconds=500", "must be 5 times"),
         ("EtcdUser=admin", "belong together"),
+        ("ClusterName=other", "ClusterName cannot be changed: set it to etcd again"),
+        ("Tls=on", "Tls cannot be changed: set Tls=off again"),
+        ("RestoreFrom=s3://bucket/last.db", "RestoreFrom is only for a new cluster"),
         (f"QuotaBackendBytes={8 * 1024**3}", "is too small"),
     ],
 )
@@ -89,6 +98,32 @@ def test_changed_setting_is_refused_before_any_change_set(command: str, assignme
 def test_odd_value_that_the_stack_has_blocks_nothing(command: str) -> None:
     terminal = create_account(**ODD_PARAMETERS).run(f"etcd-resize {command} --dry-run")
     assert terminal.exit_status == 0, terminal.output
+
+
+@pytest.mark.parametrize(
+    "assignment", ["RestoreFrom=s3://bucket/first.db", "RestoreFrom=off", "RestoreFrom="]
+)
+def test_snapshot_of_the_creation_may_stay_or_go(assignment: str) -> None:
+    account = create_account(RestoreFrom="s3://bucket/first.db")
+    account.run(f"etcd-resize deploy {assignment} --dry-run").check_exit_status()
+
+
+def test_refused_name_can_be_set_back_after_a_failure_without_a_rollback() -> None:
+    refused = StackParameters({"ClusterName": "refused"})
+    stack = Stack("etcd", "stack-id", StackStatus.UPDATE_FAILED, refused, {})
+    check_immutable_parameters(stack, {"ClusterName": "etcd"})
+
+    with pytest.raises(Refused):
+        check_immutable_parameters(
+            replace(stack, status=StackStatus.UPDATE_COMPLETE), {"ClusterName": "etcd"}
+        )
+
+
+@pytest.mark.parametrize("option", ["--dry-run", "--yes"])
+def test_deployment_of_an_earlier_release_is_refused(option: str) -> None:
+    account = create_account("99.0.0")
+    assert "deployed with release 99.0.0" in account.run(f"etcd-resize deploy {option}").error
+    assert not account.list_requests("create_change_set")
 
 
 def test_odd_value_hides_no_new_problem() -> None:
