@@ -131,6 +131,7 @@ def _parse_instance(
         state_changed_at=parse_state_transition_time(description.get("StateTransitionReason", "")),
         is_own=bool(record) or _was_created_by_stack(description, stack),
         instance_type=description.get("InstanceType", ""),
+        created_at=_get_first_launch_time(description).timestamp(),
     )
 
 

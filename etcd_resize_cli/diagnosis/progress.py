@@ -26,7 +26,7 @@ from etcd_resize.model.plan import (
     WAIT_LOG_PREFIX,
     parse_first_step_from_log_line,
 )
-from etcd_resize_cli.cloud.cloudformation.events import StackEvent, is_operation_start
+from etcd_resize_cli.cloud.cloudformation.events import StackEvent, is_operation_start, is_stack_event
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.function_logs import (
     LOG_PREFIX_PATTERN,
@@ -115,6 +115,21 @@ def fetch_current_step(account: Account, stack: Stack) -> CurrentStep | None:
         lines = _fetch_log(account, stack, cluster["Timestamp"].timestamp() if cluster else time.time())
         logged_step = find_logged_step(lines, time.time()) if cluster else None
         return logged_step or describe_pending_resources(pending, stack.cluster_name, time.time())
+    return None
+
+
+def fetch_update_start(account: Account, stack: Stack) -> float | None:
+    """Return when the running update has started, or None if that is unknown, or if no update can change members."""
+    if not (stack.status.is_update and stack.status.may_change_members):
+        return None
+    if not stack.status.is_in_rollback:
+        return stack.updated_at.timestamp() if stack.updated_at else None
+
+    # The stack's description may have the time of the rollback instead.
+    with denials.skip_on_error("read the stack's events", warn_if_denied=False):
+        for event in iter_stack_events(account.client("cloudformation"), stack.id):
+            if is_stack_event(event) and event["ResourceStatus"] == "UPDATE_IN_PROGRESS":
+                return float(event["Timestamp"].timestamp())
     return None
 
 

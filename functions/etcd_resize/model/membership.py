@@ -140,14 +140,16 @@ class Member:
 
 
 _MEMBER_ID_PATTERN = re.compile(r" \([0-9a-f]{12,16}\)")
-_DUPLICATE_NAME_PATTERN = re.compile(r"(\S+) (\([0-9a-f]{12,16}\))(.* )\1 (?!\2)\([0-9a-f]{12,16}\)")
+_DUPLICATE_NAME_PATTERN = re.compile(
+    r"(\S+) (\([0-9a-f]{12,16}\))(.* )\1 (?!\2)\([0-9a-f]{12,16}\)(?! \((?:old|new)\))"
+)
 
 
 def strip_member_ids(text: str) -> str:
     """Remove the hexadecimal member IDs from a message, so that ``etcd-1 (<ID>)`` becomes ``etcd-1``.
 
     During a replacement, a message can mention two members with the same name. The result then calls them "the old
-    etcd-1" and "the new one".
+    etcd-1" and "the new one", unless the message already says which is which.
     """
     return _MEMBER_ID_PATTERN.sub("", _DUPLICATE_NAME_PATTERN.sub(r"the old \1\3the new one", text))
 

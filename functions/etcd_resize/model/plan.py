@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import ClassVar, Literal, Protocol
 
@@ -299,6 +299,10 @@ class ReplaceAllMembers(Step):
     text = "replace all members, which get {image}"
 
 
+Generation = Literal["old", "new"]
+"""Whether a member is replaced by an update, or is the replacement. A rollback keeps these words."""
+
+
 @dataclass(frozen=True)
 class Plan:
     """The remaining steps towards a goal, in order. A plan without steps means that the goal has been reached.
@@ -310,9 +314,31 @@ class Plan:
     steps: tuple[Step, ...] = ()
     symptom: str = "{member} has not changed"
     """A format string that says what is still wrong with a member that the plan restarts or pauses."""
+    generations: Mapping[str, Generation] = field(default_factory=dict, compare=False)
+    """Which of two members with the same name is the old one, and which is the new one, by address."""
 
     def __str__(self) -> str:
-        return f"{self.goal}: " + ("; ".join(map(str, self.steps)) or _DONE_TEXT)
+        return f"{self.goal}: " + ("; ".join(map(self._describe_step, self.steps)) or _DONE_TEXT)
+
+    def _describe_step(self, step: Step) -> str:
+        """Describe a step, and add the generation to each of its members that takes part in a replacement."""
+        text = str(step)
+        for value in vars(step).values():
+            match value:
+                case (
+                    DesiredMember(Identity(name=label, address=address))
+                    | Identity(name=label, address=address)
+                ):
+                    addresses = {address}
+                case Member():
+                    label = value.label
+                    addresses = set(value.hosts)
+                case _:
+                    continue
+
+            if generation := next(filter(None, map(self.generations.get, addresses)), None):
+                text = text.replace(label, f"{label} ({generation})")
+        return text
 
 
 PLAN_LOG_PREFIX = "plan: "

@@ -25,6 +25,7 @@ from etcd_resize.model.membership import CORRUPT_ALARM, NOSPACE_ALARM, ClusterVi
 from etcd_resize.model.plan import (
     CHECK_STATUS_REMEDY,
     AddLearner,
+    Generation,
     JoinCommand,
     Plan,
     Promote,
@@ -145,6 +146,20 @@ class DesiredState:
         names = ", ".join(desired.name for desired in self.members)
         return f"{self.previous_size} → {len(self.members)} members ({names or 'none'})"
 
+    @property
+    def generations(self) -> dict[str, Generation]:
+        """Return the generation of each member that takes part in a replacement, by address."""
+        desired_addresses = {desired.name: desired.identity.address for desired in self.members}
+
+        generations: dict[str, Generation] = {}
+        for managed in self.managed_members:
+            address = managed.identity.address
+            desired_address = desired_addresses.get(managed.name, address)
+            if desired_address != address:
+                generations[address] = "new" if self.rollback else "old"
+                generations[desired_address] = "old" if self.rollback else "new"
+        return generations
+
 
 @dataclass(frozen=True)
 class Publication:
@@ -252,7 +267,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
         if blocked:
             steps = (blocked,)  # etcd would not respond, and a rollback would wait for it.
 
-    return Plan(target.goal, tuple(steps))
+    return Plan(target.goal, tuple(steps), generations=target.generations)
 
 
 def _find_cluster_member(view: ClusterView, desired: DesiredMember) -> Member | None:

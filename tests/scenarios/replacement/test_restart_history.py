@@ -89,6 +89,15 @@ def test_daily_restarts_are_a_warning_until_its_advice_is_followed(watch: AlarmW
     assert "etcd-resize logs etcd-2 --saved" in status
 
 
+def test_member_that_a_shrink_has_removed_is_not_called_replaced(watch: AlarmWatch) -> None:
+    crash_and_wait(watch, 3)
+    watch.world.resize(2)
+
+    status = run_status(watch)
+    assert re.search(r"etcd-3 was restarted .* has left the cluster since", status)
+    assert "been replaced" not in status
+
+
 def test_restart_is_still_told_after_the_quorum_is_lost(watch: AlarmWatch) -> None:
     crash_and_wait(watch)
     for number in (1, 2, 3):

@@ -79,6 +79,8 @@ class MemberInstance:
     be changed."""
     instance_type: str = ""
     """The current EC2 instance type, or empty if it is unknown."""
+    created_at: float = 0.0
+    """The time of the first launch, in seconds since the epoch, or 0 if it is unknown."""
 
     def loses_changed_type(self, launch_type: str, new_type: str) -> bool:
         """Return whether the type was changed since the launch, and a replacement with ``new_type`` would undo that."""

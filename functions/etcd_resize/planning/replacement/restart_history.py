@@ -48,11 +48,11 @@ def describe_restarts(
 
     for instance, history in restarts_by_instance.items():
         if now - history[-1].requested_at < RESTART_REPORT_SECONDS:
-            yield _describe_restarts_of_instance(history, now, is_replaced=instance not in current_instances)
+            yield _describe_restarts_of_instance(history, now, has_left=instance not in current_instances)
 
 
 def _describe_restarts_of_instance(
-    history: Sequence[AutomaticRestart], now: float, *, is_replaced: bool
+    history: Sequence[AutomaticRestart], now: float, *, has_left: bool
 ) -> Problem:
     """Say when an instance was last restarted, and how to read its member's log from before."""
     last = history[-1]
@@ -61,9 +61,11 @@ def _describe_restarts_of_instance(
     reason = "its instance was stopped" if last.was_stopped else "it was down"
     text = f"{name} was restarted automatically at {time}, because {reason}"
 
-    if is_replaced:
+    if has_left:
         log_command = format_command("etcd-resize", "logs", name, "--saved")
-        remedy = f"it has been replaced since. If its log could be saved, {log_command} shows it"
+        remedy = (
+            f"that instance has left the cluster since. If its log could be saved, {log_command} shows it"
+        )
         return Problem("automatic", text, remedy, member=name)
 
     hours = math.ceil(max(0.0, now - last.requested_at) / 3600) + 1
