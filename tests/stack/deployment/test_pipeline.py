@@ -166,7 +166,7 @@ def test_pipeline_creates_resizes_replaces_and_reverts_without_a_clone(
     commit_change(desk, *read_documented_change())
     preview = preview_commit(desk, "prod")
     assert "replaced: payments-prod-1\n" in preview
-    assert "no member runs with old settings" in preview
+    assert not re.search("old settings|cannot compare", preview), preview
     assert prod.fingerprint_machines() == prod_machines
     deploy_commit(desk, "prod")
     assert list_instance_types(prod) == ["t4g.medium"]
