@@ -30,11 +30,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="MEMBER|FUNCTION",
         help=f"a member like etcd-2, or a function (default: provider): {functions}",
     )
-    start = parser.add_mutually_exclusive_group()
-    start.add_argument(
+    parser.add_argument(
         "--hours", type=float, help="how far to look back (default: 1, or 30 days with --changes)"
     )
-    start.add_argument(
+    parser.add_argument(
         "--since", metavar="TIME", help='begin at this time, like "2027-01-04 14:05" (local), 20m or 7d'
     )
     parser.add_argument("--until", metavar="TIME", help="end at this time (default: now); not for a member")

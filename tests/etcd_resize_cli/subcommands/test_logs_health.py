@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import io
 import json
 from datetime import UTC, datetime
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from aws_lambda_powertools import Logger
 
+from etcd_resize.handlers import health
 from etcd_resize_cli.cloud.cloudformation.stacks import get_project_stack
 from etcd_resize_cli.cloud.functions import function_logs
 from etcd_resize_cli.diagnosis.output import member_logs
 from tests.support.account.clusters import create_account
 from tests.support.account.fake_account import FakeAccount
+from tests.support.checkout.doc_pages import read_command_blocks
+from tests.support.fakes.stacks.stack import FakeStack
 
 LOG_GROUP = "/aws/lambda/etcd-etcd-health"
 
@@ -93,6 +98,25 @@ def test_errors_and_minutes_without_a_check_stay_visible(account: FakeAccount, e
     assert error[-20:] in account.run("etcd-resize logs health").stdout
 
 
+def test_lines_of_the_real_health_function_are_understood(
+    account: FakeAccount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = FakeStack()
+    world.create_cluster(3)
+    report = health.check_cluster_health(world.stack())
+    assert report
+    log = io.StringIO()
+    monkeypatch.setattr(health, "Logger", lambda **_: Logger(service=__name__, level="INFO", stream=log))
+    health._log_report(report, "etcd", "1")
+    for line in log.getvalue().splitlines():
+        add_line(account, 0.5, line)
+
+    (check,) = read_entries(account, "--since 1m")
+
+    assert (check["state"], check["leader"], check["healthy_members"]) == ("healthy", "etcd-1", 3)
+    assert check["write_member"]
+
+
 def test_slow_check_is_not_a_gap(account: FakeAccount) -> None:
     for minutes_ago in (2.5, 0.8, 0.5):
         add_check(account, minutes_ago)
@@ -124,11 +148,23 @@ def test_condensed_period_keeps_each_bad_minute(account: FakeAccount) -> None:
     assert slow_times == [format_time(account, 2000.5), format_time(account, 1999.5)]
 
 
+def test_command_of_the_manual_finds_a_past_slowdown(account: FakeAccount) -> None:
+    ((command,),) = read_command_blocks("docs/incidents/overloaded-member.md")["Find a past slowdown"]
+    for minute in reversed(range(1440)):
+        add_check(account, minute + 0.5, write=0.9 if minute == 600 else 0.004)
+
+    lines = account.run(command).stdout.splitlines()
+
+    assert len(lines) < 30
+    assert sum("900 ms etcd-2" in line for line in lines) == 1
+
+
 def test_long_period_is_read_only_a_few_slices_ahead(account: FakeAccount) -> None:
     add_check(account, 30 * 1440)
-    stack = get_project_stack(account, "etcd")
+    connection = account.connect()
+    stack = get_project_stack(connection, "etcd")
 
-    next(function_logs.stream_log_events(account, stack, "health", 0, account.clock.time()))
+    next(function_logs.stream_log_events(connection, stack, "health", 0, account.clock.time()))
 
     assert len(account.list_requests("filter_log_events")) <= 1 + function_logs.CONCURRENT_SLICES
 
@@ -162,6 +198,7 @@ def test_since_is_rounded_up_to_hours_for_a_member(
         ("etcd-2 --saved --since 1h", "leave out --since"),
         ("health --since 1h --until 2h", "must be earlier"),
         ("health --since noon", "cannot read the time"),
+        ("health --hours 2 --since 1h", "either --hours or --since"),
         ("health --hours 0", "greater than 0"),
         ("provider --json", "--json works only"),
     ],

@@ -314,7 +314,7 @@ def test_command_prints_logs_of_functions(playground: Playground, desk: DocShell
     assert "etcd-1" in desk.run_commands(logs_commands)
     playground.invoke_function("etcd", "Watch/ClusterHealth", {})  # Only a scheduled check logs its report.
     desk.run_commands(["etcd-resize snapshot"])
-    assert "etcd-1" in desk.run_commands(read_sections()[HEALTH_LOG_SECTION][0])
+    assert re.search(r"3 of 3 +\d+ ms etcd-\d", desk.run_commands(read_sections()[HEALTH_LOG_SECTION][0]))
     assert "snapshot of etcd/" in desk.run_commands([maintenance_log_command])
 
 
