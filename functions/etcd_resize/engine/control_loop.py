@@ -155,7 +155,7 @@ class ControlLoop:
 
             try:
                 for step in _get_next_step_batch(current_plan.steps):
-                    self._apply_step(step, current_plan.generations)
+                    self._apply_step(step, generations=current_plan.generations)
             except Retryable as step_error:
                 wait = Wait("retry", step_error.problem.text, remedy=step_error.problem.remedy)
                 if isinstance(step, JoinCommand | StopEtcd):  # The instance has reported what is wrong.
@@ -216,7 +216,7 @@ class ControlLoop:
             attempts.disruptions += 1
             attempts.last_problem = None
 
-    def _apply_step(self, step: Step, generations: Mapping[str, Generation] | None = None) -> None:
+    def _apply_step(self, step: Step, *, generations: Mapping[str, Generation] | None = None) -> None:
         """Apply one step, and record it in ``progress``."""
         if isinstance(step, Refuse):
             raise Refused(step.reason, step.remedy)
