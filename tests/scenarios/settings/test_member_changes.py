@@ -16,7 +16,7 @@ from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.cloudformation import get_entry_instance
 from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.fakes.updates.deployment import At, Deployer
-from tests.support.fakes.updates.incidents import Cancel, FailInstallation, FailMember
+from tests.support.fakes.updates.incidents import Cancel, FailInstallation, FailMember, LoseResponse
 from tests.support.fakes.updates.resize_state_machine import ResizeStateMachine
 
 
@@ -139,6 +139,15 @@ def test_update_after_a_failure_without_rollback_compares_with_the_members(
 
     assert world.send_settings_event(InstanceType="t4g.medium")["Marker1"] == "green"
     assert world.send_settings_event(InstanceType=second_type)["Marker1"] == marker
+
+
+def test_failure_without_rollback_is_noticed_after_a_rollback_has_stranded_a_member() -> None:
+    machine = ResizeStateMachine()
+    machine.create_stack({"ClusterSize": "1", "EtcdVersion": "3.6.17", "StabilizationSeconds": "0"})
+    machine.watch_replacements()
+    machine.update_stack({"EtcdVersion": "3.7.4", "Members": "green"}, [At("Cluster", LoseResponse())])
+
+    assert machine.update_after_failures([{"Members": "green"}], {"QuotaBackendBytes": "2415919104"})
 
 
 def test_recovery_on_new_instances_is_never_refused() -> None:
