@@ -85,6 +85,8 @@ sam deploy --parameter-overrides 'EtcdOptions="max-txn-ops=1024 metrics=extensiv
 ```toml
 parameter_overrides = ['EtcdOptions="max-txn-ops=1024 metrics=extensive"']
 ```
+
+In an update, this example must also [name the members](../guides/replacing.md#an-update-must-name-the-members).
 """
 
 

@@ -45,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--changes",
         action="store_true",
-        help="list the changes to users, certificates and members, the restores and repairs, and who asked for each",
+        help="list who has changed the settings, members, users or certificates, or has run a restart or recovery",
     )
     parser.add_argument("--json", action="store_true", help="print the health checks or the changes as JSON")
 

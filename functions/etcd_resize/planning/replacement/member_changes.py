@@ -147,17 +147,12 @@ def list_staying_members(state: State, size: int, before: Mapping[str, str]) -> 
 
 def list_changed_properties(before: Mapping[str, str], after: Mapping[str, str]) -> list[str]:
     """Return the members' properties for which an update asks for another value."""
-    changed = _list_different_properties(before, after)
-
-    # A listener that stays does no harm.
-    if "Prometheus" in changed and after["Prometheus"] == "off":
-        changed.remove("Prometheus")
-
-    # An empty EtcdVersion accepts the official release that the members have.
-    if ETCD in changed and not (_identify_etcd(after).version or _identify_etcd(before).checksum):
-        changed.remove(ETCD)
-
-    return changed
+    # A listener that stays does no harm, and an empty EtcdVersion accepts the official release that the members have.
+    is_ignored = {
+        "Prometheus": after["Prometheus"] == "off",
+        ETCD: not (_identify_etcd(after).version or _identify_etcd(before).checksum),
+    }
+    return [name for name in _list_different_properties(before, after) if not is_ignored.get(name)]
 
 
 def plan_member_changes(update: MemberUpdate, members: Sequence[RunningMember]) -> MemberChanges:

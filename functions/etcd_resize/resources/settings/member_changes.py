@@ -49,10 +49,11 @@ class UnnamedReplacement:
         if not changes.objections:
             return
 
-        if self.lookup_error:
-            changes = replace(changes, objections=(*changes.objections, self.lookup_error.problem.text))
         next_marker = format_replace_all_output(settings.replacement_parameters, settings.size)
-        raise Refused.from_problem(changes.describe_refusal(next_marker))
+        refusal = changes.describe_refusal(next_marker)
+        if self.lookup_error:
+            refusal = replace(refusal, remedy=f"{refusal.remedy}. The function {self.lookup_error}")
+        raise Refused.from_problem(refusal)
 
 
 def find_unnamed_replacement(
