@@ -7,6 +7,7 @@ import re
 from etcd_resize.aws import paginate
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.cloud.cloudformation.stacks import Stack
+from etcd_resize_cli.cloud.iam.role_prefixes import MAX_PREFIX_LENGTH
 from etcd_resize_cli.cloud.session import denials
 from etcd_resize_cli.cloud.session.account import Account
 
@@ -57,11 +58,10 @@ def fetch_alarm_actions(account: Account, stack: Stack) -> dict[str, bool] | Non
     return None
 
 
-def list_disabled_schedules(account: Account, stack: Stack) -> list[str] | None:
-    """Return the disabled EventBridge rules of the stack's functions, or None if they cannot be listed."""
-    own_rule_pattern = re.compile(rf"{re.escape(stack.name)}-(etcd-health$|etcd-check$|Provider|Watch-)")
+def fetch_rule_states(account: Account, stack: Stack) -> dict[str, bool]:
+    """Return whether each EventBridge rule that may be the stack's is enabled. A missing rule is unknown."""
+    prefix = f"{stack.name}-"[:MAX_PREFIX_LENGTH]
     with denials.skip_on_error("check the schedules"):
-        rules = paginate(account.client("events"), "list_rules", "Rules", NamePrefix=f"{stack.name}-")
-        disabled = [rule["Name"] for rule in rules if rule["State"] == "DISABLED"]
-        return [name for name in disabled if own_rule_pattern.match(name)]
-    return None
+        rules = paginate(account.client("events"), "list_rules", "Rules", NamePrefix=prefix)
+        return {rule["Name"]: rule["State"] != "DISABLED" for rule in rules}
+    return {}

@@ -78,7 +78,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
             lambda: account.client("ec2").create_tags(Resources=ids, Tags=tags),
         )
 
-    for rule in situation.disabled_schedules or ():
+    for rule in situation.disabled_schedules:
         yield Repair(f"enable the schedule {rule}", partial(account.client("events").enable_rule, Name=rule))
 
     if (successor := situation.slowness.successor) and (leader := situation.assessment.leader):

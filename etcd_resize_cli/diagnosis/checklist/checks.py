@@ -46,8 +46,6 @@ SIZING_PAGE = "docs/guides/production.md#sizing"
 CLIENTS_PAGE = "docs/guides/networks.md#admit-clients"
 OWN_TOPIC_PAGE = "docs/guides/monitoring.md#use-your-own-topic"
 NEW_REQUEST_PAGE = "docs/guides/monitoring.md#get-a-new-request"
-HEALTH_SCHEDULE = "etcd-health$"
-"""Matches the name of the rule that runs the health function, after the stack's name."""
 HEALING_WARNING = (
     " Your clients have IP addresses, so they need the new ClientEndpoints after each replacement."
 )
@@ -235,13 +233,13 @@ def _find_silenced_alarms(facts: Facts) -> Item | None:
             text,
             (AwsCommand(("cloudwatch", "enable-alarm-actions", "--alarm-names", *muted)),),
         )
-    if item := find_disabled_schedule(facts, HEALTH_SCHEDULE, "most alarms cannot fire"):
+    if item := find_disabled_schedule(facts, "health", "most alarms cannot fire"):
         return item
     if not facts.alarm_actions:
         return Item(
             ItemState.UNKNOWN, "CloudWatch has not said whether the actions of the alarms are enabled."
         )
-    if facts.situation.disabled_schedules is None:
+    if not facts.situation.find_schedule("health"):
         return Item(ItemState.UNKNOWN, "EventBridge has not said whether the health check is enabled.")
     return None
 
@@ -295,13 +293,13 @@ def check_restarts(facts: Facts) -> Item:
         return Item(
             ItemState.OPEN, f"RestartMembers is off, so {risk}.", (build_deployment("RestartMembers=on"),)
         )
-    if item := find_disabled_schedule(facts, HEALTH_SCHEDULE, risk):
+    if item := find_disabled_schedule(facts, "health", risk):
         return item
 
     voters = _count_voters(facts)
     if 0 < voters < MIN_FAULT_TOLERANT_VOTERS:
         return replace(check_size(facts), text=f"Automatic restarts need three members, so {risk}.")
-    if not voters or facts.situation.disabled_schedules is None:
+    if not voters or not facts.situation.find_schedule("health"):
         return Item(
             ItemState.UNKNOWN, "RestartMembers is on, but the members or the schedules could not be listed."
         )

@@ -5,9 +5,9 @@ This module does no I/O.
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 
+from etcd_resize_cli.cloud.schedule import Purpose
 from etcd_resize_cli.diagnosis.actions import REPAIR, STATUS, Action, AwsCommand, Replace, Subcommand
 from etcd_resize_cli.diagnosis.checklist.model import Facts, Item, ItemState
 from etcd_resize_cli.diagnosis.findings import Finding
@@ -38,12 +38,11 @@ def _format_sentence(text: str) -> str:
     return f"{start}{text[1:].removesuffix('.')}." if text else ""
 
 
-def find_disabled_schedule(facts: Facts, schedule: str, risk: str) -> Item | None:
-    """Return an open item if a rule is known to be disabled. ``schedule`` matches its name after the stack's."""
-    pattern = re.compile(f"{re.escape(facts.situation.name)}-{schedule}")
-    for name in facts.situation.disabled_schedules or ():
-        if pattern.match(name):
-            return Item(ItemState.OPEN, f"The schedule {name} is disabled, so {risk}.", (REPAIR,))
+def find_disabled_schedule(facts: Facts, purpose: Purpose, risk: str) -> Item | None:
+    """Return an open item if the rule with this purpose is known to be disabled."""
+    schedule = facts.situation.find_schedule(purpose)
+    if schedule and not schedule.is_enabled:
+        return Item(ItemState.OPEN, f"The schedule {schedule.name} is disabled, so {risk}.", (REPAIR,))
     return None
 
 

@@ -25,10 +25,6 @@ from etcd_resize_cli.terminal.formatting import format_age, format_utc_time
 FAILURE_PAGE = "docs/incidents/failed-snapshot.md"
 CHECK_FAILURE_PAGE = f"{FAILURE_PAGE}#snapshot-check-fails"
 SCHEDULE_PAGE = "docs/guides/snapshots.md#take-snapshots-more-often"
-SNAPSHOT_SCHEDULE = "Watch-"
-"""Matches the name of the rule that takes the snapshots, after the stack's name."""
-CHECK_SCHEDULE = "etcd-check$"
-"""Matches the name of the rule that runs the daily check, after the stack's name."""
 CHECK_SNAPSHOT = Subcommand(("snapshot", "--check"))
 UNCHECKED_RISK = "a damaged snapshot goes unnoticed"
 HOURLY_SNAPSHOTS = "SnapshotRate=rate(1 hour)"
@@ -58,7 +54,7 @@ def _find_broken_schedule(facts: Facts) -> Item | None:
         )
     for problem in report.select_problems("key"):
         return convert_finding(Finding.from_problem(problem), FAILURE_PAGE)
-    return find_disabled_schedule(facts, SNAPSHOT_SCHEDULE, risk) or _find_failed_job(facts, Job.SNAPSHOT)
+    return find_disabled_schedule(facts, "snapshots", risk) or _find_failed_job(facts, Job.SNAPSHOT)
 
 
 def _check_snapshot_age(facts: Facts) -> Item:
@@ -72,7 +68,7 @@ def _check_snapshot_age(facts: Facts) -> Item:
     age = f"The newest snapshot is {format_age(report.snapshot_age)} old"
     if report.snapshot_used > 1:
         return Item(ItemState.OPEN, f"{age}, so a restore loses more writes than planned.", (SNAPSHOT,))
-    if facts.situation.disabled_schedules is None:
+    if not facts.situation.find_schedule("snapshots"):
         return Item(
             ItemState.UNKNOWN, f"{age}, but EventBridge has not said whether the schedule is enabled."
         )
@@ -98,7 +94,7 @@ def _find_disabled_check(facts: Facts) -> Item | None:
     if _are_snapshots_off(parameters) and Job.SNAPSHOT_CHECK not in report.scheduled_jobs:
         text = f"Without scheduled snapshots, there is no daily check, so {UNCHECKED_RISK}."
         return Item(ItemState.OPEN, text, (build_deployment(HOURLY_SNAPSHOTS),))
-    return find_disabled_schedule(facts, CHECK_SCHEDULE, UNCHECKED_RISK)
+    return find_disabled_schedule(facts, "snapshot check", UNCHECKED_RISK)
 
 
 def _check_age_of_last_check(facts: Facts) -> Item:
@@ -119,7 +115,7 @@ def _check_age_of_last_check(facts: Facts) -> Item:
             f"{proof}, but none in the {format_age(age)} since, so {UNCHECKED_RISK}.",
             (CHECK_SNAPSHOT,),
         )
-    if facts.situation.disabled_schedules is None:
+    if not facts.situation.find_schedule("snapshot check"):
         return Item(
             ItemState.UNKNOWN, f"{proof}, but EventBridge has not said whether the daily check is enabled."
         )

@@ -16,6 +16,7 @@ from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance.jobs import Job, JobFailure
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
 from etcd_resize_cli.cloud.network.security_rules import RuleAudit
+from etcd_resize_cli.cloud.schedule import Schedule, select_own_schedules
 from etcd_resize_cli.diagnosis.actions import format_actions
 from etcd_resize_cli.diagnosis.checklist.checks import build_checklist
 from etcd_resize_cli.diagnosis.checklist.model import Facts, ItemState, is_ready
@@ -28,6 +29,7 @@ from tests.support.fakes.builders.situations import parse_situation
 
 NOW = 1_800_000_000.0
 HOUR = 3600
+RULES = ("etcd-etcd-health", "etcd-etcd-check", "etcd-Watch-1-Upkeep")
 CONFIRMED = AlarmTopic(exists=True, has_confirmed_subscription=True)
 PENDING = AlarmTopic(exists=True, has_confirmed_subscription=False)
 OWN_TOPIC = {"AlarmTopicArn": "arn:aws:sns:eu-west-1:123456789012:pager"}
@@ -41,6 +43,10 @@ PARAMETERS = {
     "SnapshotCopyBucket": "copies",
     "SnapshotCopyKeyArn": "arn:aws:kms:eu-west-1:123456789012:key/1",
 }
+
+
+def build_schedules(*disabled: str) -> list[Schedule]:
+    return select_own_schedules("etcd", {name: name not in disabled for name in RULES}, {})
 
 
 def build_facts(
@@ -75,7 +81,7 @@ def build_facts(
     snapshots = {"snapshot_age": 60, "snapshot_used": 0.01, "copy_age": 60, "snapshot_checked": CHECK}
     document = build_health_report(*members, **healthy | snapshots | (report or {}))
     values = TEMPLATE_DEFAULTS | PARAMETERS | {"ClusterSize": str(len(zones))} | (parameters or {})
-    defaults = {"name": "etcd", "root_name": "etcd", "email_topic": CONFIRMED, "disabled_schedules": ()}
+    defaults = {"name": "etcd", "root_name": "etcd", "email_topic": CONFIRMED, "schedules": build_schedules()}
 
     return Facts(
         parse_situation(document, instances, parameters=values, **defaults | situation),
@@ -288,7 +294,7 @@ def test_health_is_unknown_while_the_stack_changes() -> None:
 
 
 def test_items_that_need_a_schedule_are_unknown_if_the_schedules_cannot_be_listed() -> None:
-    summary = summarize(build_facts(disabled_schedules=None))
+    summary = summarize(build_facts(schedules=()))
     assert summary == dict.fromkeys(("alarms", "snapshots", "snapshot-check", "restarts"), "unknown")
 
 
@@ -324,7 +330,7 @@ def test_nothing_is_done_or_open_without_answers() -> None:
 
 def test_disabled_actions_and_schedules_are_open() -> None:
     facts = replace(
-        build_facts(disabled_schedules=("etcd-etcd-health", "etcd-etcd-check", "etcd-Watch-1-Upkeep")),
+        build_facts(schedules=build_schedules(*RULES)),
         alarm_actions={"first": False, "second": True},
     )
 
@@ -337,7 +343,7 @@ def test_disabled_actions_and_schedules_are_open() -> None:
 
 
 def test_alarms_are_open_while_the_health_function_has_no_schedule() -> None:
-    facts = build_facts(disabled_schedules=["etcd-etcd-health"])
+    facts = build_facts(schedules=build_schedules("etcd-etcd-health"))
     assert summarize(facts)["alarms"] == "etcd-resize repair"
 
 

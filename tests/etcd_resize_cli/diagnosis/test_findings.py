@@ -13,6 +13,7 @@ from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.etcd_options import MAX_QUOTA_BYTES
 from etcd_resize.planning.replacement.self_update import find_self_update_problem
+from etcd_resize_cli.cloud.schedule import Schedule
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.diagnosis.checks.stack import find_orphaned_instances
 from etcd_resize_cli.diagnosis.findings import choose_next_command, needs_connection
@@ -325,7 +326,10 @@ def test_repair_is_recommended_if_slow_leader_makes_all_reads_time_out() -> None
             "etcd-resize repair",
         ),
         (
-            parse_situation(build_health_report(*HEALTHY_MEMBERS), disabled_schedules=["etcd-etcd-health"]),
+            parse_situation(
+                build_health_report(*HEALTHY_MEMBERS),
+                schedules=[Schedule("etcd-etcd-health", "health", is_enabled=False)],
+            ),
             "etcd-resize repair",
         ),
         (

@@ -11,6 +11,7 @@ import pytest
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.aws.instances import MemberInstance
+from etcd_resize_cli.cloud.schedule import Schedule
 from etcd_resize_cli.diagnosis import observation
 from etcd_resize_cli.diagnosis.checks import load
 from etcd_resize_cli.diagnosis.findings import Finding, Severity
@@ -34,7 +35,10 @@ CASES = {
     "healthy": (parse_situation(REPORT), FINE),
     "notice": (parse_situation(REPORT, alarms=["FailedResizeAlarm"]), FINE),
     "finished rollback": (parse_situation(REPORT, status="UPDATE_ROLLBACK_COMPLETE"), FINE),
-    "disabled schedule": (parse_situation(REPORT, disabled_schedules=["etcd-Snapshots"]), ATTENTION),
+    "disabled schedule": (
+        parse_situation(REPORT, schedules=[Schedule("etcd-etcd-health", "health", is_enabled=False)]),
+        ATTENTION,
+    ),
     "missing tag": (
         parse_situation(
             REPORT, [MemberInstance("etcd-1", "10.0.0.1", "i-1", "running", has_provider_tag=False)]

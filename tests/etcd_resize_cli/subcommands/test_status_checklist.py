@@ -129,6 +129,7 @@ def test_stack_without_a_cluster_is_refused(account: FakeAccount) -> None:
 
 def test_preview_of_a_resize_prices_the_same_database_as_the_checklist() -> None:
     account = create_cluster().account
+    account.events.rules["etcd-etcd-health"] = "ENABLED"
     set_database_size(account, 60 * 1024)
     account.responses["describe_change_set"] = {
         "Status": "CREATE_COMPLETE",

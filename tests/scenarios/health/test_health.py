@@ -530,8 +530,8 @@ def test_status_command_changes_nothing(
     monkeypatch.setattr(stacks, "identify_stack", lambda *_: stack)
     monkeypatch.setattr(invocations, "invoke_function", lambda *call: health.handler(call[-1], context))
     monkeypatch.setattr(resource_inventory, "take_inventory", lambda *_: resource_inventory.Inventory())
-    for name in ("list_firing_alarms", "list_disabled_schedules"):
-        monkeypatch.setattr(monitoring, name, lambda *_, **__: [])
+    for name in ("list_firing_alarms", "fetch_rule_states"):
+        monkeypatch.setattr(monitoring, name, lambda *_, **__: {})
     monkeypatch.setattr(members, "list_instances", lambda *_, **__: [])
     written = dict(world.etcd.written)
     with monkeypatch.context() as forbidden:
