@@ -32,9 +32,8 @@ def find_update_goal(situation: Situation, started_at: float | None) -> UpdateGo
     # Other stacks can add members of other names through this stack's function.
     numbers = {situation.parameters.format_member_name(number): number for number in MEMBER_NUMBERS}
     instances = [instance for instance in situation.instances if instance.member in numbers]
-    new = [
-        instance for instance in instances if instance.created_at >= int(started_at)
-    ]  # EC2 has whole seconds.
+    # EC2 reports whole seconds.
+    new = [instance for instance in instances if instance.created_at >= int(started_at)]
     old = [instance for instance in instances if instance not in new]
     new_names = {instance.member for instance in new}
 

@@ -93,6 +93,9 @@ def test_alarms_are_done_only_if_their_actions_are_known_to_be_enabled(account: 
     add_cluster(account).parameters["AlarmTopicArn"] = topic
     account.sns.topics[topic] = {"SubscriptionsConfirmed": "1"}
     account.cloudwatch.alarms[alarm] = "OK"
+    assert read_items(account)["alarms"]["state"] == "unknown"  # No schedule of the health check is listed.
+
+    account.events.rules["etcd-etcd-health"] = "ENABLED"
     assert read_items(account)["alarms"]["state"] == "done"
 
     account.cloudwatch.muted_alarms.add(alarm)
@@ -129,7 +132,6 @@ def test_stack_without_a_cluster_is_refused(account: FakeAccount) -> None:
 
 def test_preview_of_a_resize_prices_the_same_database_as_the_checklist() -> None:
     account = create_cluster().account
-    account.events.rules["etcd-etcd-health"] = "ENABLED"
     set_database_size(account, 60 * 1024)
     account.responses["describe_change_set"] = {
         "Status": "CREATE_COMPLETE",

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import re
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -13,10 +15,13 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.client.http_probes import fetch_http_page
 from etcd_resize.model.credentials import User
 from etcd_resize.model.identity import Identity
 from etcd_resize.model.membership import Member
+from etcd_resize.model.probes.key_values import HEALTH_KEY
 from etcd_resize.model.specs import MemberSpec
+from etcd_resize.proxy.probes import read_cluster_status_and_test_voters
 from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.processes.etcd import EtcdProcess, build_etcd_environment, try_read_view
@@ -28,6 +33,9 @@ pytestmark = pytest.mark.integration
 PASSWORD = 'n0-One:may_$ee"this"'  # noqa: S105 — what must never be in a log
 ROOT = User("root", PASSWORD)
 RESIZER = User("resizer", PASSWORD)
+
+# etcd's alert etcdHighNumberOfFailedGRPCRequests counts the calls that end with these codes.
+FAILED_CODES = "Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"
 
 
 class AuthCluster:
@@ -96,6 +104,15 @@ class AuthCluster:
             ("auth", "enable"),
         ):
             self.run_etcdctl(*arguments, root=False)
+
+    def list_failed_calls(self) -> list[str]:
+        """Return the first member's counters of failed calls, except those that are zero."""
+        credentials = self._issuer.issue_client_credentials() if self._issuer else None
+        page = fetch_http_page(self.first.client_url, "/metrics", credentials)
+        assert page
+        counters = re.findall(rf'^grpc_server_handled_total.*"(?:{FAILED_CODES})".*$', page, re.MULTILINE)
+        assert counters
+        return [counter for counter in counters if not counter.endswith(" 0")]
 
     def stop(self) -> None:
         for member in self._members:
@@ -280,3 +297,29 @@ def test_without_a_quorum_login_fails_but_an_existing_token_reads_the_status(clu
         # LockedOut would prevent a repair of the cluster.
         assert not isinstance(caught.value, LockedOut)
         assert user is None or "root cannot log in, which needs a quorum" in str(caught.value)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "TLS"])
+@pytest.mark.parametrize("has_authentication", [False, True], ids=["open", "authenticated"])
+def test_health_check_makes_no_call_that_etcd_counts_as_failed(
+    each_etcd: Path, tmp_path: Path, addresses: list[str], *, tls: bool, has_authentication: bool
+) -> None:
+    with manage_cluster(AuthCluster(each_etcd, tmp_path, addresses, tls=tls)) as cluster:
+        if has_authentication and tls:
+            cluster.run_etcdctl("user", "add", "etcd-resize", "--no-password", root=False)
+            cluster.run_etcdctl("user", "grant-role", "etcd-resize", "root", root=False)
+        if has_authentication:
+            cluster.enable_auth()
+        user = RESIZER if has_authentication and not tls else None
+        with cluster.connect(user) as client:
+            cluster_id = client.observe_cluster().cluster_id
+        failed_before = cluster.list_failed_calls()
+
+        with cluster.connect(user) as client:
+            examination = read_cluster_status_and_test_voters(
+                client, time, cluster_id, HEALTH_KEY, str(int(time.time()))
+            )
+
+        assert examination.has_authentication is has_authentication
+        assert cluster.list_failed_calls() == failed_before
