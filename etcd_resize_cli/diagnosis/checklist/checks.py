@@ -46,6 +46,7 @@ SIZING_PAGE = "docs/guides/production.md#sizing"
 CLIENTS_PAGE = "docs/guides/networks.md#admit-clients"
 OWN_TOPIC_PAGE = "docs/guides/monitoring.md#use-your-own-topic"
 NEW_REQUEST_PAGE = "docs/guides/monitoring.md#get-a-new-request"
+BLOCKED_REPLACEMENT_PAGE = "docs/incidents/failed-replacement.md"
 HEALING_WARNING = (
     " Your clients have IP addresses, so they need the new ClientEndpoints after each replacement."
 )
@@ -322,9 +323,15 @@ def describe_replacement(facts: Facts) -> Item:
     """Describe the choice of replacing dead members automatically."""
     parameters = facts.situation.parameters
     warning = HEALING_WARNING if facts.clients_have_addresses else ""
+    if facts.is_nested:
+        text = "You replace dead members yourself, because a nested stack cannot update itself."
+        return Item(ItemState.CHOICE, text, page="docs/guides/nesting.md")
+
     if parameters.heals_members:
+        if 0 < _count_voters(facts) < MIN_FAULT_TOLERANT_VOTERS:
+            return Item(ItemState.CHOICE, "HealAfterMinutes is set, but it needs three members.")
         text = f"The stack replaces a dead member after {parameters['HealAfterMinutes']} minutes.{warning}"
-        return Item(ItemState.CHOICE, text)
+        return _find_paused_replacement(facts, "HealAfterMinutes") or Item(ItemState.CHOICE, text)
 
     text = f"You replace dead members yourself. With HealAfterMinutes, the stack does that.{warning}"
     return Item(ItemState.CHOICE, text, page="docs/guides/replacing.md#replace-dead-members-automatically")
@@ -334,14 +341,32 @@ def describe_patching(facts: Facts) -> Item:
     """Describe the choice of replacing the members automatically if their image is old."""
     parameters = facts.situation.parameters
     warning = PATCHING_WARNING if facts.clients_have_addresses else ""
+    if facts.is_nested:
+        text = "You patch the operating system yourself, because a nested stack cannot update itself."
+        return Item(ItemState.CHOICE, text, page="docs/guides/nesting.md")
+
     if parameters.refreshes_members:
         text = (
             f"The stack replaces the members if their image is older than {parameters['RefreshDays']} days."
         )
-        return Item(ItemState.CHOICE, text + warning)
+        return _find_paused_replacement(facts, "RefreshDays") or Item(ItemState.CHOICE, text + warning)
 
     text = f"You patch the operating system yourself. With RefreshDays, the stack does that.{warning}"
     return Item(ItemState.CHOICE, text, page="docs/guides/replacing.md#patch-the-operating-system")
+
+
+def _find_paused_replacement(facts: Facts, parameter: str) -> Item | None:
+    """Return an item if the stack may replace no member now, although this parameter asks for that."""
+    report = facts.situation.report
+    if problems := report.select_problems("stack"):
+        text = f"{parameter} is set, but {problems[0].text}."
+        return Item(ItemState.CHOICE, text, page=BLOCKED_REPLACEMENT_PAGE)
+
+    if item := find_disabled_schedule(facts, "health", f"{parameter} has no effect"):
+        return Item(ItemState.CHOICE, item.text)
+    if not report.has_quorum or report.recovering:
+        return Item(ItemState.CHOICE, f"{parameter} is set, but it needs a cluster that is known to work.")
+    return None
 
 
 CHECKS: Mapping[str, Callable[[Facts], Item]] = {

@@ -6,7 +6,8 @@ The health function calls this module every minute, and ``planning.replacement``
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from etcd_resize import change_log
 from etcd_resize.aws import parse_busy_stack_status
@@ -28,7 +29,12 @@ from etcd_resize.model.plan import (
     Wait,
     WaitCause,
 )
-from etcd_resize.model.replacement import AutomaticRestart
+from etcd_resize.model.replacement import (
+    AUTOMATIC_REPLACEMENT_PARAMETER,
+    AutomaticRestart,
+    Outages,
+    SelfUpdate,
+)
 from etcd_resize.planning.change_descriptions import describe_step
 from etcd_resize.planning.disruptions import find_disruption
 from etcd_resize.planning.health.assessment import assess_cluster
@@ -54,6 +60,8 @@ from etcd_resize.planning.replacement.refresh import (
 from etcd_resize.planning.replacement.self_update import (
     DIVERGED_CAUSE,
     REFRESH_PARAMETER,
+    RollbackEvidence,
+    clear_self_update_after_success,
     find_self_update_problem,
     plan_wait_if_stack_busy,
 )
@@ -110,8 +118,11 @@ def heal_dead_member(
     def plan_and_heal(view: ClusterView) -> AutomationStatus:
         now = services.clock.time()
         previous = services.state_store.read_member_outages(prefix)
+        deployed = services.stacks.describe(stack.name)
         desired_members = tuple(managed.desired for managed in report.observed.state.members)
+
         current = compute_current_outages(now, view, desired_members, previous)
+        current = clear_self_update_after_success(current, deployed, now)
         if current.members:
             assessment = assess_cluster(build_document(report))
             current = record_starting_members(current, assessment, now)
@@ -126,11 +137,13 @@ def heal_dead_member(
                 for desired in desired_members
             },
             outages={outage.instance: outage for outage in current.members},
-            stack=services.stacks.describe(stack.name),
+            stack=deployed,
             snapshot_age_ratio=report.snapshot_age_ratio,
             failed_zones=_try_list_failed_zones(stack) if may_replace and current.members else frozenset(),
             divergences=report.observed.comparison.divergences,
             is_key_unusable=report.observed.is_key_unusable,
+            restarts=current.restarts,
+            rollback=_collect_rollback_evidence(report, current),
         )
 
         plan = plan_healing(healing, replace_after)
@@ -149,20 +162,35 @@ def heal_dead_member(
 
         if step and not read_only:
             logger.info("%s", plan)
-            with change_log.log_attempt(describe_step(step)):
-                _start_healing_step(stack, step, healing)
+            if not _start_healing_step(stack, step, healing, current):
+                return AutomationStatus(HANDLED_BY_ANOTHER_RUN)
 
         warnings = tuple(_describe_instance_problems(healing))
         if not may_replace:
             return AutomationStatus(step, warnings)
 
-        obstacle = find_self_update_problem(healing.stack)
+        obstacle = find_self_update_problem(healing.stack, evidence=healing.rollback)
         is_blocked = bool(obstacle or healing.is_key_unusable) or (
             isinstance(step, Wait) and step.cause in {FAILED_ZONE_CAUSE, DIVERGED_CAUSE}
         )
         return AutomationStatus(step, (*warnings, *filter(None, [obstacle])), is_blocked)
 
     return _run_automatic_action_if_safe(report, plan_and_heal, alarm=may_replace)
+
+
+def _collect_rollback_evidence(report: HealthCheck, outages: Outages) -> RollbackEvidence:
+    """Return the facts that decide whether a rollback blocks the stack's own updates.
+
+    Without a quorum, the list of members may be outdated, so it proves nothing.
+    """
+    has_quorum = bool(report.view and report.view.has_quorum)
+    has_difference = bool(
+        report.unexpected_members or report.missing_members or report.own_member_count != report.size
+    )
+    return RollbackEvidence(
+        has_own_update_failed=outages.self_update is not None,
+        do_members_match=has_quorum and not has_difference,
+    )
 
 
 def _describe_instance_problems(healing: HealingState) -> Iterator[Problem]:
@@ -236,16 +264,47 @@ def read_automatic_restarts(stack: ManagedStack) -> tuple[AutomaticRestart, ...]
         return ()
 
 
-def _start_healing_step(stack: ManagedStack, step: Step, healing: HealingState) -> None:
-    """Start or reboot a dead member's instance, or begin the stack update that replaces the member."""
+def _start_healing_step(stack: ManagedStack, step: Step, healing: HealingState, outages: Outages) -> bool:
+    """Start or reboot a dead member's instance, or begin the stack update that replaces the member.
+
+    Return False if another invocation has changed the ``outages`` first, so that nothing was started.
+    """
     if isinstance(step, StartInstance | RebootInstance):
-        _restart_instance(stack, step, healing.now)
+        with change_log.log_attempt(describe_step(step)):
+            _restart_instance(stack, step, healing.now)
     elif isinstance(step, ReplaceMember):
         name = step.desired.name
         changed = build_replacement_parameters(stack, healing.stack, int(name.rpartition("-")[2]))
-        stack.services.stacks.update_parameters(
-            stack.name, changed, f"{format_healing_token_prefix(name)}{healing.now:.0f}"
-        )
+        if not _record_self_update(stack, outages, changed):
+            return False
+
+        token = f"{format_healing_token_prefix(name)}{healing.now:.0f}"
+        _start_self_update(stack, step, changed, token, outages.self_update)
+    return True
+
+
+def _record_self_update(stack: ManagedStack, outages: Outages, changed: Mapping[str, str]) -> bool:
+    """Record an update before it starts, and return False if another invocation has changed the ``outages``."""
+    update = SelfUpdate(changed[AUTOMATIC_REPLACEMENT_PARAMETER], stack.services.clock.time())
+    return stack.services.state_store.write_member_outages(stack.prefix, replace(outages, self_update=update))
+
+
+def _start_self_update(
+    stack: ManagedStack, step: Step, changed: Mapping[str, str], token: str, previous: SelfUpdate | None
+) -> None:
+    """Start a recorded update. If CloudFormation refuses, restore the ``previous`` record, and raise the error."""
+    services = stack.services
+    try:
+        with change_log.log_attempt(describe_step(step)):
+            services.stacks.update_parameters(stack.name, changed, token)
+    except Unavailable:
+        raise  # CloudFormation may have accepted the request, so the update stays in the record.
+    except Refused:
+        # The refusal may be the answer to a retry of a request that has arrived.
+        if not changed.items() <= services.stacks.describe(stack.name).parameters.items():
+            outages = services.state_store.read_member_outages(stack.prefix)
+            services.state_store.write_member_outages(stack.prefix, replace(outages, self_update=previous))
+        raise
 
 
 def build_replacement_parameters(
@@ -288,10 +347,17 @@ def replace_outdated_members_if_due(
     prefix = stack.prefix
 
     def plan_and_refresh(view: ClusterView) -> AutomationStatus:
-        # Read this before the stack's status. Otherwise, an update that begins now would look like one that has
+        # Read these before the stack's status. Otherwise, an update that begins now would look like one that has
         # failed.
         last = services.state_store.read_last_instance_refresh(prefix)
+        recorded = services.state_store.read_member_outages(prefix)
         now = services.clock.time()
+        deployed = services.stacks.describe(stack.name)
+
+        outages = clear_self_update_after_success(recorded, deployed, now)
+        if outages != recorded and not read_only:
+            services.state_store.write_member_outages(prefix, outages)
+
         managed_members = report.observed.state.members
         newest = services.images.get_newest_image_id(stack.name, bypass_cache=is_in_refresh_window(now, hour))
 
@@ -304,13 +370,14 @@ def replace_outdated_members_if_due(
                 image: services.images.get_creation_time(image)
                 for image in {newest, *(desired.image for desired in managed_members)} - {""}
             },
-            stack=services.stacks.describe(stack.name),
+            stack=deployed,
             last_refresh=last,
             release=_get_etcd_version_for_new_members(stack, view.version),
             snapshot_age_ratio=report.snapshot_age_ratio,
             healing=report.healing.step_text if report.healing else "",
             divergences=report.observed.comparison.divergences,
             is_key_unusable=report.observed.is_key_unusable,
+            rollback=_collect_rollback_evidence(report, outages),
         )
 
         plan = plan_refresh(refreshing, days, hour)
@@ -318,14 +385,16 @@ def replace_outdated_members_if_due(
         if isinstance(step, ReplaceAllMembers) and not read_only:
             # Record the attempt first, so that no image is tried twice, even if this function ends now or another
             # invocation is running.
-            if not services.state_store.write_last_instance_refresh(prefix, build_refresh_record(refreshing)):
+            replacement = build_replacement_parameters(stack, deployed)
+            if not (
+                _record_self_update(stack, outages, replacement)
+                and services.state_store.write_last_instance_refresh(prefix, build_refresh_record(refreshing))
+            ):
                 return AutomationStatus(HANDLED_BY_ANOTHER_RUN)
 
             logger.info("%s", plan)
-            replacement = build_replacement_parameters(stack, refreshing.stack)
             try:
-                with change_log.log_attempt(describe_step(step)):
-                    services.stacks.update_parameters(stack.name, replacement, f"refresh-{now:.0f}")
+                _start_self_update(stack, step, replacement, f"refresh-{now:.0f}", outages.self_update)
             except Refused as error:
                 current_stack = services.stacks.describe(stack.name)
                 # Unlike the description, the refusal cannot be outdated.
@@ -342,7 +411,7 @@ def replace_outdated_members_if_due(
                 return AutomationStatus(wait_step)
             return AutomationStatus(step)
 
-        obstacle = find_self_update_problem(refreshing.stack, REFRESH_PARAMETER)
+        obstacle = find_self_update_problem(deployed, REFRESH_PARAMETER, refreshing.rollback)
         return AutomationStatus(step, (obstacle,) if obstacle else (), has_refresh_failed(refreshing))
 
     return _run_automatic_action_if_safe(report, plan_and_refresh, alarm=False)

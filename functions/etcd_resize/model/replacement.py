@@ -87,6 +87,8 @@ class Outage:
     """Whether the agent's last answer has shown that a restart would lose the member's data."""
     seen_cut_off_at: float = 0.0
     """The last time at which the member answered, but could not reach its peers, in seconds since the epoch, or 0."""
+    seen_overloaded_at: float = 0.0
+    """The last time at which the member answered, but its clients overloaded it, in seconds since the epoch, or 0."""
 
 
 @dataclass(frozen=True)
@@ -102,16 +104,28 @@ class AutomaticRestart:
     """Whether the instance was started. Otherwise, it was rebooted."""
 
 
+@dataclass(frozen=True)
+class SelfUpdate:
+    """An attempt of the stack to update itself, in order to replace a dead member or all outdated ones."""
+
+    replacement: str
+    """The value that the update gives the parameter ``AutomaticReplacement``."""
+    requested_at: float
+    """The time of the request to CloudFormation, in seconds since the epoch."""
+
+
 @json_keys(observed_at="seen")
 @dataclass(frozen=True)
 class Outages:
-    """All outages at the time of the last observation, and the restarts of the last days."""
+    """All outages at the time of the last observation, and what the stack has recently done by itself."""
 
     members: tuple[Outage, ...] = ()
     observed_at: float = 0.0
     """The time of the last observation, in seconds since the epoch."""
     restarts: tuple[AutomaticRestart, ...] = ()
     """The automatic restarts, oldest first. They outlast their outages."""
+    self_update: SelfUpdate | None = None
+    """The stack's last own update, until that or a later update is known to have succeeded."""
 
 
 @json_keys(started_at="at", failed_images="failed")

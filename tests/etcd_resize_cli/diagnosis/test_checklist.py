@@ -12,6 +12,7 @@ from etcd_resize.errors import Problem
 from etcd_resize.maintenance.report.results import Topic
 from etcd_resize.model.aws.instances import MemberInstance
 from etcd_resize.model.aws.stack_status import StackStatus
+from etcd_resize.model.formats.serialization import to_dict
 from etcd_resize.model.health.report import HealthReport
 from etcd_resize.model.maintenance.jobs import Job, JobFailure
 from etcd_resize_cli.cloud.alarm_topic import AlarmTopic
@@ -390,3 +391,27 @@ def test_narrow_terminal_breaks_no_command() -> None:
     )
     assert command in map(str.strip, lines)
     assert all(len(line) <= 60 for line in lines if line.startswith(("done", "OPEN", "choice")))
+
+
+@pytest.mark.parametrize("name", ["replacement", "patching"])
+def test_nested_stack_is_offered_no_automatic_replacement(name: str) -> None:
+    text = build_checklist(build_facts(root_name="platform"))[name].text
+
+    assert "a nested stack cannot update itself" in text
+    assert "HealAfterMinutes" not in text
+    assert "RefreshDays" not in text
+
+
+@pytest.mark.parametrize("name", ["replacement", "patching"])
+def test_checklist_says_that_the_stack_replaces_members_only_while_it_can(name: str) -> None:
+    parameters = {"HealAfterMinutes": "10", "RefreshDays": "30"}
+    pause = Problem("stack", "an automatic update of the stack failed")
+
+    def describe(**report: Any) -> str:
+        return build_checklist(build_facts(parameters=parameters, report=report))[name].text
+
+    assert describe().startswith("The stack replaces")
+    assert describe(findings={"problems": [], "warnings": [to_dict(pause)]}).endswith(
+        f"is set, but {pause.text}."
+    )
+    assert "needs a cluster that is known to work" in describe(has_quorum=False)

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.maintenance.healing import replace_outdated_members_if_due
+from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.maintenance.report.document import format_report_lines, serialize_report
 from etcd_resize.maintenance.report.metrics import build_metrics, select_metrics_needed_by_alarms
 from etcd_resize.maintenance.report.results import AutomationStatus
@@ -144,6 +144,35 @@ def test_next_refresh_waits_refresh_days_even_if_newest_image_is_old(fleet: Outd
 
 
 # --- a failure ---
+
+
+def test_clean_rollback_of_a_users_update_leaves_the_refresh_on(fleet: OutdatedCluster) -> None:
+    fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_ROLLBACK_COMPLETE")
+    fleet.run_refresh_check(hours=1)
+    assert fleet.stacks.updates == [{"AutomaticReplacement": "1-all"}]
+
+
+def test_successful_refresh_does_not_count_as_failed_after_a_users_rollback(fleet: OutdatedCluster) -> None:
+    fleet.run_refresh_check(hours=1)
+    fleet.complete_replacement()
+    fleet.run_refresh_check()
+
+    fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_ROLLBACK_COMPLETE")
+    assert fleet.run_refresh_check(hours=1) == AutomationStatus()
+
+
+def test_failed_refresh_pauses_the_healing_and_the_next_image(fleet: OutdatedCluster) -> None:
+    rolled_back = replace(fleet.stacks.stack, status="UPDATE_ROLLBACK_COMPLETE")
+    fleet.run_refresh_check(hours=1)
+    fleet.stacks.stack = rolled_back
+
+    fleet.world.images.current = NEWEST_IMAGE
+    assert "an automatic update of the stack failed" in fleet.run_refresh_check(hours=7 * 24).step_text
+
+    report = check_cluster_health(fleet.world.stack())
+    assert report
+    assert heal_dead_member(fleet.world.stack(), report, 600.0).alarm
+    assert len(fleet.stacks.updates) == 1
 
 
 def test_failed_refresh_raises_alarm_and_is_never_retried_with_same_image(

@@ -8,7 +8,7 @@ from unittest.mock import ANY, Mock
 
 import pytest
 
-from etcd_resize.errors import Forbidden, Problem, Retryable
+from etcd_resize.errors import Forbidden, Problem, Retryable, Unavailable
 from etcd_resize.gate import DisruptionGate
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance.healing import heal_dead_member
@@ -70,6 +70,9 @@ class HealingCluster:
                 self.world.stack(), replace(report, snapshot_age_ratio=snapshot_used), HEAL_AFTER_SECONDS
             )
         return healing
+
+    def set_stack_status(self, status: str) -> None:
+        self.stacks.stack = replace(self.stacks.stack, status=status)
 
     def read_outages(self) -> tuple[Outage, ...]:
         return self.world.bucket.read_member_outages(STATE_PREFIX).members
@@ -209,6 +212,90 @@ def test_dead_member_is_replaced_before_retiring_one(cluster: HealingCluster) ->
     assert cluster.stacks.updates == [{"AutomaticReplacement": "1-2"}]
 
 
+# --- after a rollback ---
+
+
+def test_clean_rollback_of_a_users_update_leaves_healing_on(cluster: HealingCluster) -> None:
+    cluster.set_stack_status("UPDATE_ROLLBACK_COMPLETE")
+    assert cluster.run_health_checks() == AutomationStatus()
+
+    cluster.terminate_instance(2)
+    cluster.run_health_checks()
+    assert cluster.stacks.updates == [{"AutomaticReplacement": "1-2"}]
+
+
+@pytest.mark.parametrize("difference", ["missing member", "unexpected member", "size", "no quorum"])
+def test_rollback_pauses_healing_unless_the_members_are_known_to_match(
+    cluster: HealingCluster, difference: str
+) -> None:
+    cluster.set_stack_status("UPDATE_ROLLBACK_COMPLETE")
+    cluster.terminate_instance(2)
+    if difference == "no quorum":
+        cluster.hang_member(3)
+    report = check_cluster_health(cluster.world.stack())
+    assert report
+
+    reports = {
+        "missing member": replace(report, missing_members=(report.observed.state.members[0].desired,)),
+        "unexpected member": replace(report, unexpected_members=(cluster.find_member(1),)),
+        "size": replace(report, size=4),
+        "no quorum": report,
+    }
+    healing = heal_dead_member(cluster.world.stack(), reports[difference], HEAL_AFTER_SECONDS)
+
+    assert "its members may differ from the cluster's" in healing.warnings[0].text
+    assert (healing.alarm, cluster.stacks.updates) == (True, [])
+
+
+@pytest.mark.parametrize("status", ["UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"])
+def test_failed_replacement_is_not_repeated_until_an_update_succeeds(
+    cluster: HealingCluster, status: str
+) -> None:
+    cluster.set_stack_status(status)
+    rolled_back = replace(cluster.stacks.stack, status="UPDATE_ROLLBACK_COMPLETE")
+    cluster.terminate_instance(2)
+    cluster.run_health_checks()
+
+    cluster.stacks.stack = rolled_back
+    cluster.world.clock.now += 30 * 86400
+    healing = cluster.run_health_checks(3)
+    assert "an automatic update of the stack failed" in healing.step_text
+    assert (healing.alarm, len(cluster.stacks.updates)) == (True, 1)
+
+    cluster.ec2.terminated.clear()
+    cluster.recover_member(2)
+    assert cluster.run_health_checks().alarm
+
+    for later_status in ("UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"):
+        cluster.set_stack_status(later_status)
+        assert cluster.run_health_checks() == AutomationStatus()
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_only_a_refused_replacement_is_requested_again_after_a_rollback(
+    cluster: HealingCluster, monkeypatch: pytest.MonkeyPatch, *, is_answered: bool
+) -> None:
+    cluster.set_stack_status("UPDATE_ROLLBACK_COMPLETE")
+    cluster.terminate_instance(2)
+    error = Forbidden("denied", "") if is_answered else Unavailable("no answer", "")
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.stacks, "update_parameters", Mock(side_effect=error))
+        cluster.run_health_checks()
+
+    cluster.run_health_checks()
+    assert bool(cluster.stacks.updates) == is_answered
+
+
+def test_replacement_does_not_start_without_its_record(
+    cluster: HealingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.ec2.scheduled_stops[cluster.find_instance_id(1)] = "2026-12-30"
+    monkeypatch.setattr("etcd_resize.aws.bucket.state.StateStore.write_member_outages", lambda *_: False)
+
+    assert "another health check" in cluster.run_health_checks().step_text
+    assert cluster.stacks.updates == []
+
+
 # --- conditions that prevent healing ---
 
 
@@ -247,7 +334,7 @@ def test_no_healing_during_stack_update(cluster: HealingCluster) -> None:
     [
         (StackDescription("UPDATE_COMPLETE"), "no service role"),
         (StackDescription("UPDATE_COMPLETE", "arn:role", "arn:parent"), "nested in another one"),
-        (StackDescription("UPDATE_ROLLBACK_COMPLETE", "arn:role"), "failed (UPDATE_ROLLBACK_COMPLETE)"),
+        (StackDescription("UPDATE_FAILED", "arn:role"), "failed (UPDATE_FAILED)"),
         (StackDescription("UPDATE_ROLLBACK_FAILED", "arn:role"), "failed (UPDATE_ROLLBACK_FAILED)"),
     ],
 )
@@ -313,9 +400,13 @@ def test_recovered_member_resets_heal_timer(cluster: HealingCluster) -> None:
     cluster.recover_member(2)
     cluster.run_health_checks()
     cluster.hang_member(2)
-    cluster.run_health_checks(10)
-    assert cluster.ec2.power_actions == [f"restart {cluster.find_instance_id(2)}"] * 2
+    step = cluster.run_health_checks(10).step_text
+    assert "etcd-2 is not rebooted again until 60 minutes after its last reboot" in step
     assert cluster.stacks.updates == []
+
+    cluster.run_health_checks()
+    assert cluster.ec2.power_actions == [f"restart {cluster.find_instance_id(2)}"]
+    assert cluster.stacks.updates == [{"AutomaticReplacement": "1-2"}]
 
 
 def test_unobserved_downtime_does_not_count(cluster: HealingCluster) -> None:

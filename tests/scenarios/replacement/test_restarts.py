@@ -12,6 +12,8 @@ import pytest
 from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.instance_status import FAILED, READY, UNKNOWN, InstanceStatus
+from etcd_resize.model.membership import TIMEOUT_PROBLEM, Health, Member
+from etcd_resize.model.probes.load import ClientLoad
 from etcd_resize.model.records import BOOTSTRAPPING, JOINING
 from tests.support.account import simulated_instances
 from tests.support.account.advice import find_advice
@@ -28,6 +30,7 @@ from tests.support.fakes.recovery.recovery_steps import (
     recover_without_replacements,
     restore_without_replacements,
 )
+from tests.support.fakes.updates.alarms import AlarmWatch
 from tests.support.fakes.updates.schedules import invoke_health_function
 from tests.support.sweep.stack import SweptCluster, SweptStack
 from tests.support.sweep.worlds import situations
@@ -122,6 +125,42 @@ def test_restart_that_does_not_help_is_not_repeated_and_status_advises_the_repla
         run_health_checks(world, minutes)
         assert find_advice(run_status(world)) == "etcd-resize replace etcd-2"
     assert (len(world.instances.power_actions), world.stacks.updates) == (1, [])
+
+
+@pytest.mark.parametrize("heal_after_minutes", ["0", "5"])
+def test_overloaded_member_keeps_running_and_fires_the_alarm(
+    monkeypatch: pytest.MonkeyPatch, heal_after_minutes: str
+) -> None:
+    world = situations.create_healthy_stack()
+    loaded = next(member for member in world.etcd.members if member.id != world.etcd.leader)
+    get_health = world.etcd.get_health
+
+    def get_health_under_load(member: Member) -> Health:
+        health = get_health(member)
+        return replace(health, serving=False, problem=TIMEOUT_PROBLEM) if member.id == loaded.id else health
+
+    monkeypatch.setattr(world.etcd, "get_health", get_health_under_load)
+    world.etcd.metrics = {loaded.id: {"client_load": ClientLoad(300_000)}}
+    watch = AlarmWatch(world, TEMPLATE_DEFAULTS | {"HealAfterMinutes": heal_after_minutes})
+    watch.wait(12)
+
+    assert (world.instances.power_actions, world.stacks.updates) == ([], [])
+    assert "UnhealthyMembersAlarm" in watch.list_firing_alarms()
+    assert f"{loaded.name} answers, and is only overloaded" in run_status(world)
+
+
+def test_second_reboot_waits_for_an_hour() -> None:
+    world = crash_member()
+    run_health_checks(world, 4)
+
+    situations.break_hosts(world, 2, has_crashed=True)
+    run_health_checks(world, 10)
+    assert len(world.instances.power_actions) == 1
+    assert "etcd-2 is not rebooted again until 60 minutes after its last reboot" in run_status(world)
+
+    world.clock.sleep(50 * 60)
+    assert run_health_checks(world, 4)["state"] == "healthy"
+    assert len(world.instances.power_actions) == 2
 
 
 def test_status_waits_for_a_restart_by_hand_after_the_automatic_one() -> None:

@@ -377,8 +377,8 @@ def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCa
 
     iam.delete_role_policy(**policy)
     night.desk.run_commands(["etcd-resize repair --yes"])
-    assert night.follow_advice() == ["etcd-resize deploy HealAfterMinutes=45"]
-    assert (night.world.status, night.world.fingerprint_machines()) == ("UPDATE_COMPLETE", members)
+    assert night.follow_advice() == []
+    assert (night.world.status, night.world.fingerprint_machines()) == ("UPDATE_ROLLBACK_COMPLETE", members)
 
 
 @pytest.mark.long

@@ -30,9 +30,15 @@ from etcd_resize.model.plan import (
 from etcd_resize.model.replacement import AutomaticRestart, Outage, Outages
 from etcd_resize.planning.health.assessment import Assessment
 from etcd_resize.planning.health.startup import find_pending_start
-from etcd_resize.planning.replacement.restart_history import select_remembered_restarts
+from etcd_resize.planning.replacement.restart_history import (
+    REBOOT_INTERVAL_SECONDS,
+    select_remembered_restarts,
+    was_rebooted_recently,
+)
 from etcd_resize.planning.replacement.self_update import (
+    NO_EVIDENCE,
     WAIT_FOR_KEY,
+    RollbackEvidence,
     find_self_update_problem,
     plan_wait_if_members_diverged,
     plan_wait_if_stack_busy,
@@ -86,6 +92,9 @@ class HealingState:
     """The availability zones that EC2 is known to report as impaired or unavailable."""
     divergences: tuple[Divergence, ...] = ()
     """The members that may have writes which the cluster lacks."""
+    restarts: tuple[AutomaticRestart, ...] = ()
+    """The automatic restarts of the last days."""
+    rollback: RollbackEvidence = NO_EVIDENCE
 
     def is_starting(self, desired: DesiredMember) -> bool:
         """Return whether a member is still starting, or was so just before its agent missed a check."""
@@ -109,6 +118,24 @@ class HealingState:
         is_running = self.instances[desired.instance].state == "running"
         return is_running and (outage.would_lose_data or is_cut_off)
 
+    def is_overloaded(self, desired: DesiredMember) -> bool:
+        """Return whether a member has just answered, and is unhealthy only because of its clients' load."""
+        outage = self.outages.get(desired.instance)
+        return bool(
+            outage
+            and outage.seen_overloaded_at
+            and self.now - outage.seen_overloaded_at < HEALING_GRACE_SECONDS
+            and self.instances[desired.instance].state == "running"
+        )
+
+    def must_delay_reboot(self, desired: DesiredMember) -> bool:
+        """Return whether an unhealthy member's reboot waits, because the one of an earlier outage is too recent."""
+        return (
+            not self.outages[desired.instance].restart_attempted
+            and self.instances[desired.instance].state == "running"
+            and was_rebooted_recently(self.restarts, desired.instance, self.now)
+        )
+
     def lacks_capacity(self, desired: DesiredMember) -> bool:
         """Return whether a member's instance is still stopped, because EC2 had no capacity to start it."""
         outage = self.outages.get(desired.instance)
@@ -126,6 +153,7 @@ class HealingState:
             and outage.restart_attempted
             and self.now - outage.restarted_at >= RESTART_TIMEOUT_SECONDS
             and not self.is_starting(desired)
+            and not self.is_overloaded(desired)
         )
 
 
@@ -157,7 +185,8 @@ def compute_current_outages(
     ]
     outages = tuple(known_outages.get(instance, Outage(instance, now)) for instance in down)
 
-    return Outages(outages, now if down else 0.0, select_remembered_restarts(previous.restarts, now))
+    restarts = select_remembered_restarts(previous.restarts, now)
+    return replace(previous, members=outages, observed_at=now if down else 0.0, restarts=restarts)
 
 
 def record_restart(outages: Outages, step: StartInstance | RebootInstance, now: float) -> Outages:
@@ -226,8 +255,12 @@ def record_reboot_obstacles(outages: Outages, assessment: Assessment, now: float
         member = members_by_address.get(addresses.get(outage.instance, ""))
         if member and (member.figures.has_agent_answered or member.would_lose_data_in_restart):
             outage = replace(outage, would_lose_data=member.would_lose_data_in_restart)
-        if member and member.is_responding and member.cause and member.cause.kind == "partition":
+
+        cause = member.cause.kind if member and member.is_responding and member.cause else None
+        if cause == "partition":
             outage = replace(outage, seen_cut_off_at=now)
+        elif cause == "overload":
+            outage = replace(outage, seen_overloaded_at=now)
         return outage
 
     return replace(outages, members=tuple(map(update_outage, outages.members)))
@@ -313,8 +346,8 @@ def _plan_wait_if_health_uncertain(view: ClusterView) -> Wait | None:
 def _plan_instance_restart(healing: HealingState, desired: DesiredMember) -> Step | None:
     """Return the step that starts or reboots the instance of an unhealthy member.
 
-    Return None during the grace period, after one attempt in the same outage, or if the instance is neither stopped
-    nor running. A start for which EC2 had no capacity does not count as an attempt.
+    Return None during the grace period, after one attempt in the same outage, while a reboot is held back, or if the
+    instance is neither stopped nor running. A start for which EC2 had no capacity does not count as an attempt.
     """
     outage = healing.outages[desired.instance]
     state = healing.instances[desired.instance].state
@@ -326,7 +359,30 @@ def _plan_instance_restart(healing: HealingState, desired: DesiredMember) -> Ste
         return None
     if state == "stopped":
         return StartInstance(desired)
+    if healing.is_overloaded(desired) or healing.must_delay_reboot(desired):
+        return None
     return RebootInstance(desired) if state == "running" else None
+
+
+def _plan_wait_if_overloaded(healing: HealingState, desired: DesiredMember) -> Wait | None:
+    """Return a ``Wait`` step if the member is only overloaded."""
+    if not healing.is_overloaded(desired):
+        return None
+    reason = (
+        f"{desired.name} answers, and is only overloaded. It is neither rebooted nor replaced, because its clients"
+        " would overload the next member"
+    )
+    return Wait("outage", reason)
+
+
+def _plan_wait_if_reboot_delayed(healing: HealingState, desired: DesiredMember) -> Wait | None:
+    """Return a ``Wait`` step if the member's instance was rebooted too recently to be rebooted again."""
+    if not healing.must_delay_reboot(desired):
+        return None
+    minutes = REBOOT_INTERVAL_SECONDS / 60
+    return Wait(
+        "outage", f"{desired.name} is not rebooted again until {minutes:g} minutes after its last reboot"
+    )
 
 
 def _plan_wait_for_restart(healing: HealingState, desired: DesiredMember) -> Wait | None:
@@ -337,6 +393,10 @@ def _plan_wait_for_restart(healing: HealingState, desired: DesiredMember) -> Wai
         return Wait(
             "retry", f"the start of {desired.name} is repeated every {CAPACITY_RETRY_SECONDS / 60:g} minutes"
         )
+    if wait_step := _plan_wait_if_overloaded(healing, desired) or _plan_wait_if_reboot_delayed(
+        healing, desired
+    ):
+        return wait_step
     if healing.has_restart_failed(desired):
         return None
     if healing.outages[desired.instance].restart_attempted:
@@ -354,6 +414,7 @@ def _plan_member_replacement(
     return (
         plan_wait_if_members_diverged(healing.divergences)
         or _plan_wait_if_any_member_starting(healing)
+        or _plan_wait_if_overloaded(healing, desired)
         or _plan_wait_if_zone_failed(healing, desired)
         or _plan_wait_if_replacement_unsafe(healing.view, desired)
         or _plan_wait_if_stack_blocked_or_snapshot_stale(healing, desired)
@@ -412,26 +473,28 @@ def _plan_wait_if_outage_too_short(
     """Return a ``Wait`` step if the member has been unhealthy for less than ``replace_after_seconds``.
 
     Return None if the member's instance has been terminated. Also return None for a healthy member, which is
-    replaced because AWS will stop its instance.
+    replaced because AWS will stop its instance. The time in which the member was only overloaded does not count.
     """
     outage = healing.outages.get(desired.instance)
-    if (
-        not outage
-        or healing.instances[desired.instance].state == TERMINATED
-        or healing.now - outage.started_at >= replace_after_seconds
-    ):
+    if not outage or healing.instances[desired.instance].state == TERMINATED:
         return None
-    description = (
-        f"{desired.name} has not been healthy for {(healing.now - outage.started_at) // 60:.0f} minutes"
-    )
-    return Wait("outage", f"{description}, and is replaced after {replace_after_seconds / 60:g}")
+
+    down_seconds = healing.now - max(outage.started_at, outage.seen_overloaded_at)
+    if down_seconds >= replace_after_seconds:
+        return None
+
+    description = f"{desired.name} has not been healthy for {down_seconds // 60:.0f} minutes"
+    reason = f"{description}, and is replaced after {replace_after_seconds / 60:g}"
+    if delay := _plan_wait_if_reboot_delayed(healing, desired):
+        reason += f". {delay.reason}"
+    return Wait("outage", reason)
 
 
 def _plan_wait_if_stack_blocked_or_snapshot_stale(
     healing: HealingState, desired: DesiredMember
 ) -> Wait | None:
     """Return a ``Wait`` step if the stack cannot update itself, or if the newest snapshot is too old."""
-    if reason := find_self_update_problem(healing.stack):
+    if reason := find_self_update_problem(healing.stack, evidence=healing.rollback):
         return Wait("stack", str(reason))
     if healing.is_key_unusable:
         return WAIT_FOR_KEY

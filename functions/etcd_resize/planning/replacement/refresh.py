@@ -26,8 +26,10 @@ from etcd_resize.model.plan import (
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.model.replacement import RefreshRecord
 from etcd_resize.planning.replacement.self_update import (
+    NO_EVIDENCE,
     REFRESH_PARAMETER,
     WAIT_FOR_KEY,
+    RollbackEvidence,
     find_self_update_problem,
     plan_wait_if_members_diverged,
     plan_wait_if_stack_busy,
@@ -75,6 +77,7 @@ class RefreshState:
     """A description of what healing is doing or waiting for, or empty if there is nothing to heal."""
     divergences: tuple[Divergence, ...] = ()
     """The members that may have writes which the cluster lacks."""
+    rollback: RollbackEvidence = NO_EVIDENCE
 
 
 def is_in_refresh_window(now: float, hour: str) -> bool:
@@ -197,7 +200,7 @@ def _plan_wait_if_operator_needed(state: RefreshState) -> Wait | None:
     would get a different minor version of etcd.
     """
     if not plan_wait_if_stack_busy(state.stack) and (
-        reason := find_self_update_problem(state.stack, REFRESH_PARAMETER)
+        reason := find_self_update_problem(state.stack, REFRESH_PARAMETER, state.rollback)
     ):
         return Wait("stack", str(reason))
 

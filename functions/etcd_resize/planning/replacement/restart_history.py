@@ -14,6 +14,8 @@ from etcd_resize.errors import Problem
 from etcd_resize.model.formats.text import format_command
 from etcd_resize.model.replacement import AutomaticRestart
 
+REBOOT_INTERVAL_SECONDS = 3600.0
+"""The minimum time between two automatic reboots of an instance. If the first has not lasted, the next will not."""
 RESTART_ALARM_SECONDS = 600.0
 """How long a restart fires its alarm. This spans several checks, so that a failed one cannot hide the restart."""
 RESTART_REPORT_SECONDS = 2 * 86400.0
@@ -27,6 +29,12 @@ def select_remembered_restarts(
 ) -> tuple[AutomaticRestart, ...]:
     """Return the restarts of the last ``RESTART_HISTORY_DAYS``."""
     return tuple(restart for restart in restarts if now - restart.requested_at < RESTART_HISTORY_DAYS * 86400)
+
+
+def was_rebooted_recently(restarts: Iterable[AutomaticRestart], instance: str, now: float) -> bool:
+    """Return whether an instance was rebooted within the last ``REBOOT_INTERVAL_SECONDS``. A start does not count."""
+    reboots = (restart for restart in restarts if restart.instance == instance and not restart.was_stopped)
+    return any(now - reboot.requested_at < REBOOT_INTERVAL_SECONDS for reboot in reboots)
 
 
 def count_restarted_members(restarts: Iterable[AutomaticRestart], now: float) -> int:

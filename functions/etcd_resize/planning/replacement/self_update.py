@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.aws.stack_description import StackDescription
+from etcd_resize.model.aws.stack_description import STALE_STATUS_SECONDS, StackDescription
 from etcd_resize.model.aws.stack_status import Phase
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.plan import (
     Wait,
     WaitCause,
 )
+from etcd_resize.model.replacement import AUTOMATIC_REPLACEMENT_PARAMETER, Outages
 
 DIVERGED_CAUSE: WaitCause = "diverged"
 """The cause of a wait for a decision about the data of diverged members."""
@@ -24,10 +26,41 @@ REFRESH_PARAMETER = "RefreshDays"
 HEAL_AFTER_MINUTES_CHOICES = (5, 10, 15, 20, 30, 45, 60, 120, 240, 480, 1440)
 """The values that the template accepts for HealAfterMinutes, in addition to 0."""
 MAX_REFRESH_DAYS = 365
+UPDATE_VISIBLE_SECONDS = 2 * STALE_STATUS_SECONDS
+"""After this time, the stack's status is no longer the one from before a recorded update."""
+
+
+@dataclass(frozen=True)
+class RollbackEvidence:
+    """The facts that decide whether the stack may update itself after a rollback."""
+
+    has_own_update_failed: bool = False
+    """Whether the stack has tried to update itself, and no update has succeeded since."""
+    do_members_match: bool = False
+    """Whether the stack's members are known to be exactly its members in the cluster."""
+
+
+NO_EVIDENCE = RollbackEvidence()
+
+
+def clear_self_update_after_success(outages: Outages, stack: StackDescription, now: float) -> Outages:
+    """Return the outages without the stack's own update if that or a later update has succeeded.
+
+    Read ``outages`` before ``stack``. Otherwise, the success may be older than the recorded update.
+    """
+    update = outages.self_update
+    if not update or stack.status.phase != Phase.SUCCEEDED:
+        return outages
+
+    is_applied = stack.parameters.get(AUTOMATIC_REPLACEMENT_PARAMETER) == update.replacement
+    may_be_stale = not is_applied and now - update.requested_at < UPDATE_VISIBLE_SECONDS
+    return outages if may_be_stale else replace(outages, self_update=None)
 
 
 def find_self_update_problem(
-    stack: StackDescription, parameter_name: str = "HealAfterMinutes"
+    stack: StackDescription,
+    parameter_name: str = "HealAfterMinutes",
+    evidence: RollbackEvidence = NO_EVIDENCE,
 ) -> Problem | None:
     """Return the problem that prevents this stack from updating itself to replace members, or None.
 
@@ -61,12 +94,31 @@ def find_self_update_problem(
             f"run {role_command}, then change {parameter_name} with etcd-resize deploy{warning}",
             f"{role_command} && {update_command}",
         )
-    if stack.status.phase != Phase.SUCCEEDED and not stack.status.is_changing:
-        text = f"the last update of the stack failed ({stack.status}), {consequence} until an update succeeds"
+    if failure := _describe_blocking_failure(stack, evidence):
+        text = f"{failure}, {consequence} until an update succeeds"
         return Problem(
             "stack", text, f"correct its cause and repeat it, or change only {parameter_name}", update_command
         )
     return None
+
+
+def _describe_blocking_failure(stack: StackDescription, evidence: RollbackEvidence) -> str:
+    """Describe the failed update that keeps the stack from updating itself, or return an empty string.
+
+    A user's update does not count if its rollback has restored the members.
+    """
+    status = stack.status
+    if status.phase == Phase.SUCCEEDED or status.is_changing:
+        return ""
+
+    failure = f"the last update of the stack failed ({status})"
+    if status.phase != Phase.ROLLED_BACK:
+        return failure
+    if evidence.has_own_update_failed:
+        return f"an automatic update of the stack failed ({status})"
+    if not evidence.do_members_match:
+        return f"{failure}, and its members may differ from the cluster's"
+    return ""
 
 
 def plan_wait_if_members_diverged(divergences: Collection[Divergence]) -> Wait | None:

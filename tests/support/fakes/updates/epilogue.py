@@ -78,8 +78,10 @@ def check_scheduled_work_after_a_month(world: FakeStack, parameters: Mapping[str
     _check_renewal_and_protection(world, parameters)
     _check_health_report_and_dns_retry(world, parameters)
     _check_fencing(world, parameters)
-    # The automatic replacement pauses after a failed update.
-    if world.stacks.stack.status == "UPDATE_COMPLETE":
+    # The automatic replacement pauses after a failure of the stack's own update, but not after a user's rollback.
+    status = world.stacks.stack.status
+    has_own_update = bool(world.bucket.read_member_outages(STATE_PREFIX).self_update)
+    if status == "UPDATE_COMPLETE" or (status == "UPDATE_ROLLBACK_COMPLETE" and not has_own_update):
         _check_automatic_replacement(world, parameters)
 
 
@@ -172,6 +174,10 @@ def _assert_update_is_requested(world: FakeStack, parameters: Mapping[str, str],
     with patch.object(world.stacks, "update_parameters") as update_parameters:
         report = invoke_health_function(world, parameters, {})
     assert update_parameters.called, f"{feature} replaces no member: {report[feature]}"
+
+    outages = world.bucket.read_member_outages(STATE_PREFIX)
+    assert outages.self_update, f"{feature} has not recorded its update"
+    world.bucket.write_member_outages(STATE_PREFIX, replace(outages, self_update=None))
 
 
 def publish_image_and_wait_for_refresh(world: FakeStack, parameters: Mapping[str, str]) -> None:

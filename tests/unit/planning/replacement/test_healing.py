@@ -12,7 +12,7 @@ from etcd_resize.model.aws.stack_description import StackDescription
 from etcd_resize.model.health.divergence import Divergence
 from etcd_resize.model.membership import Alarm, ClusterView
 from etcd_resize.model.plan import Wait
-from etcd_resize.model.replacement import Outage, Outages
+from etcd_resize.model.replacement import AutomaticRestart, Outage, Outages
 from etcd_resize.planning.replacement.healing import (
     CAPACITY_RETRY_SECONDS,
     HEALING_GRACE_SECONDS,
@@ -184,3 +184,43 @@ def test_instance_that_aws_will_stop_is_replaced_but_a_dead_member_goes_first() 
     }
     assert heal("serving serving serving", None, instances=instances) == ["ReplaceMember etcd-2"]
     assert heal(instances=instances) == ["ReplaceMember etcd-3"]
+
+
+# --- Overload, and repeated reboots ---
+
+
+@pytest.mark.parametrize(
+    ("seconds_ago", "state", "is_restarted", "expected"),
+    [
+        (0, "running", False, "outage"),
+        (0, "running", True, "outage"),
+        (0, "stopped", False, "StartInstance etcd-3"),
+        (0, "terminated", False, "ReplaceMember etcd-3"),
+        (HEALING_GRACE_SECONDS - 1, "running", False, "outage"),
+        (HEALING_GRACE_SECONDS, "running", False, "RebootInstance etcd-3"),
+        (REPLACE_AFTER_SECONDS - 1, "running", True, "outage"),
+        (REPLACE_AFTER_SECONDS, "running", True, "ReplaceMember etcd-3"),
+    ],
+)
+def test_outage_counts_only_from_the_end_of_an_overload(
+    *, seconds_ago: float, state: str, is_restarted: bool, expected: str
+) -> None:
+    outage = Outage("i-3", NOW - 3600, restart_attempted=is_restarted, seen_overloaded_at=NOW - seconds_ago)
+    assert heal(outage=outage, state=state) == [expected]
+
+
+@pytest.mark.parametrize(
+    ("restart", "state", "expected"),
+    [
+        (AutomaticRestart("etcd-3", "i-3", NOW - 3599), "running", "ReplaceMember"),
+        (AutomaticRestart("etcd-3", "i-3", NOW - 3600), "running", "RebootInstance"),
+        (AutomaticRestart("etcd-3", "i-3", NOW - 900), "stopped", "StartInstance"),
+        (AutomaticRestart("etcd-3", "i-3", NOW - 900, was_stopped=True), "running", "RebootInstance"),
+        (AutomaticRestart("etcd-3", "i-earlier", NOW - 900), "running", "RebootInstance"),
+    ],
+)
+def test_only_a_second_reboot_of_an_instance_waits_for_an_hour(
+    restart: AutomaticRestart, state: str, expected: str
+) -> None:
+    outage = Outage("i-3", NOW - REPLACE_AFTER_SECONDS)
+    assert heal(outage=outage, state=state, restarts=(restart,)) == [f"{expected} etcd-3"]
