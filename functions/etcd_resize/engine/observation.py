@@ -18,6 +18,7 @@ from etcd_resize.model.instance_status import READY, UNREACHABLE, InstanceStatus
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY, DIAGNOSIS_LOG_PREFIX
 from etcd_resize.planning import resize, silence
+from etcd_resize.planning.boot_errors import list_blocking_errors
 from etcd_resize.planning.health.causes import explain_learner, find_causes
 from etcd_resize.planning.health.evidence import collect_evidence
 from etcd_resize.planning.health.links import build_peer_links, map_metrics_to_hosts
@@ -127,6 +128,7 @@ class ResizeObserver:
         self._desired_members = desired_members
         self._statuses = statuses
         self._statuses_polled_at = float("-inf")
+        self._voter_statuses: dict[Identity, InstanceStatus] = {}
         self._pending_members: list[Identity] = []
         """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""
         self._unhealthy_since: dict[int, float] = {}
@@ -185,6 +187,9 @@ class ResizeObserver:
         if is_poll_due:
             self._statuses_polled_at = now
 
+        if any(list_blocking_errors(self._statuses[identity].boot_errors) for identity in pending):
+            self._poll_voters_with_user_data(view)
+
         if view:
             self._last_view = view
             self.last_answers = silence.track_serving_members(self.last_answers, view)
@@ -197,7 +202,18 @@ class ResizeObserver:
             learner_causes=causes,
             last_answers=self.last_answers,
             firewall=self._firewall,
+            voter_statuses=self._voter_statuses,
         )
+
+    def _poll_voters_with_user_data(self, view: ClusterView | None) -> None:
+        """Ask the serving voters whether their documents have failed. That is final, so each is asked only once."""
+        members = [managed.desired for managed in self._stack.state.members if managed.user_data_hash]
+        unpolled = [
+            member.identity
+            for member in resize.list_serving_members(members, view)
+            if member.identity not in self._voter_statuses
+        ]
+        self._voter_statuses |= self._services.proxy.get_instance_statuses(unpolled)
 
     def _record_statuses(self, statuses: Mapping[Identity, InstanceStatus]) -> None:
         self._statuses |= statuses

@@ -76,9 +76,14 @@ esac"""
 unknown ID counts as unchanged, because a changed ID makes the script discard the member."""
 _FETCH_CONTENT_TYPE = "text/x-etcd-resize"
 _SAVE_ERRORS_SCRIPT = f"{INSTANCE_CONFIG_DIR}/save_boot_errors.sh"
-_SAVE_ERRORS_DROP_IN_PATH = f"{SYSTEMD_UNIT_DIR}/cloud-init-local.service.d/etcd-resize.conf"
+_SAVE_ERRORS_DROP_INS = {
+    f"{SYSTEMD_UNIT_DIR}/{unit}.service.d/etcd-resize.conf": join_lines(
+        "[Service]", f"ExecStartPre=-/bin/sh {_SAVE_ERRORS_SCRIPT}"
+    )
+    for unit in ("cloud-init-local", "cloud-init", "cloud-init-network")
+}
 """cloud-init's first stage deletes the errors of the previous boot. A script that runs just before it finds them,
-however suddenly that boot has ended."""
+however suddenly that boot has ended. If an image skips that stage, the second one is first. Its unit has two names."""
 _UPGRADE_HOUR_SCRIPT = f"{INSTANCE_CONFIG_DIR}/upgrade_hour.sh"
 _UPGRADE_HOURS = (4, 8, 10, 12, 14, 16, 18, 20, 22, 0, 2)
 """The hour of the image's automatic upgrades, by the member's number. The timer adds a random delay of up to an hour.
@@ -108,6 +113,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             ETCD_UNIT,
             "INSTANCE=$instance",
             f"sh {_UPGRADE_HOUR_SCRIPT} {upgrade_hour}",
+            f"sh {_SAVE_ERRORS_SCRIPT} image",
         ),
         f"systemctl start --no-block {instance_files.AGENT_UNIT}.socket",
         f"{_RUN_BEFORE_CLOUD_FINAL} systemctl enable --now {' '.join(instance_files.ENABLED_UNITS)}",
@@ -148,7 +154,7 @@ def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
         PROFILE_PATH: render_etcdctl_shell_profile(spec),
         _UPGRADE_HOUR_SCRIPT: read_program("upgrade_hour.sh"),
         _SAVE_ERRORS_SCRIPT: read_program("save_boot_errors.sh"),
-        _SAVE_ERRORS_DROP_IN_PATH: join_lines("[Service]", f"ExecStartPre=-/bin/sh {_SAVE_ERRORS_SCRIPT}"),
+        **_SAVE_ERRORS_DROP_INS,
         **instance_files.build_agent_files_with_etcd_wrapper(
             spec, ETCD_UNIT, spec.build_etcd_environment(), launcher_path, etcd_path
         ),

@@ -1,13 +1,30 @@
-"""Word the errors that cloud-init has recorded on instances, for a refusal and for the health report."""
+"""Judge and word the errors that cloud-init has recorded on instances, for a refusal and for the health report."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from etcd_resize.errors import Problem
 
 USER_DATA_HELP = "etcd-resize help user-data"
-FAILED_USER_DATA_REMEDY = f"correct BaseUserData, so that each script exits with 0 ({USER_DATA_HELP})"
+HARMLESS_MODULES = frozenset({"locale"})
+"""The modules whose errors block nothing. On Debian, ``locale`` fails even for a valid value."""
+_SCRIPT_MODULE_PREFIXES = ("bootcmd", "scripts-", "scripts_")
+"""How the names of the modules that run scripts begin. The spelling depends on the version of cloud-init."""
+
+
+def list_blocking_errors(errors: Iterable[str]) -> list[str]:
+    """Return those of an instance's ``boot_errors`` that show that its document has failed."""
+    return [error for error in errors if error not in HARMLESS_MODULES]
+
+
+def advise_on_boot_errors(errors_by_member: Mapping[str, Sequence[str]]) -> str:
+    """Return the remedy for a failed document. It mentions exit statuses only if a script has failed."""
+    has_failed_script = any(
+        error.startswith(_SCRIPT_MODULE_PREFIXES) for errors in errors_by_member.values() for error in errors
+    )
+    goal = ", so that each script exits with 0" if has_failed_script else ""
+    return f"correct BaseUserData{goal} ({USER_DATA_HELP})"
 
 
 def describe_boot_errors(errors_by_member: Mapping[str, Sequence[str]]) -> str:

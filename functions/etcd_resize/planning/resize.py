@@ -42,7 +42,7 @@ from etcd_resize.model.plan import (
     WithdrawAddresses,
 )
 from etcd_resize.planning import v2_api
-from etcd_resize.planning.boot_errors import FAILED_USER_DATA_REMEDY, describe_boot_errors
+from etcd_resize.planning.boot_errors import advise_on_boot_errors, describe_boot_errors, list_blocking_errors
 from etcd_resize.planning.deletion.departure import plan_departure
 from etcd_resize.planning.health.assessment import assess_view
 from etcd_resize.planning.health.causes import (
@@ -194,6 +194,8 @@ class ObservedState:
     """What each polled instance has last reported during this event, by address."""
     firewall: str = ""
     """The firewall that ``BaseUserData`` mentions, if any. It only explains a wait."""
+    voter_statuses: Mapping[Identity, InstanceStatus] = field(default_factory=dict)
+    """The status of each serving voter with a ``BaseUserData``. It is read only after a new instance's error."""
 
     def get_instance_status(self, desired: DesiredMember) -> InstanceStatus:
         """Return the status of a member's instance. An instance that was not polled counts as unreachable."""
@@ -389,7 +391,7 @@ def _plan_refusal_if_new_instance_failed_or_incompatible(
 def _plan_refusal_if_new_user_data_failed(
     target: DesiredState, observed: ObservedState, new_members: Sequence[DesiredMember]
 ) -> tuple[Step, ...]:
-    """Return a ``Refuse`` step if a ``BaseUserData`` that no serving member runs has failed on a new instance.
+    """Return a ``Refuse`` step if an unproven ``BaseUserData`` has failed on a new instance.
 
     An instance that is about to reboot is refused only afterwards, when its output can be saved. It does not join in
     the meantime.
@@ -399,30 +401,47 @@ def _plan_refusal_if_new_user_data_failed(
     if is_starting_recovered_cluster or _is_restoring_service(target, view, new_members):
         return ()
 
-    running_hashes = _collect_running_user_data_hashes(target, view)
-    errors_by_member: dict[str, tuple[str, ...]] = {}
+    proven_hashes = _collect_proven_user_data_hashes(target, observed)
+    errors_by_member: dict[str, list[str]] = {}
     for desired in new_members:
         user_data_hash = target.user_data_hashes.get(desired)
-        is_new = bool(user_data_hash) and user_data_hash not in running_hashes
+        is_new = bool(user_data_hash) and user_data_hash not in proven_hashes
         status = observed.get_instance_status(desired)
-        if is_new and status.boot_errors and not status.is_about_to_shut_down:
-            errors_by_member[desired.name] = status.boot_errors
+        errors = list_blocking_errors(status.boot_errors)
+        if is_new and errors and not status.is_about_to_shut_down:
+            errors_by_member[desired.name] = errors
 
     if not errors_by_member:
         return ()
 
     read_log = _format_saved_log_command(next(iter(errors_by_member)))
-    remedy = f"run {read_log} to see the output, and {FAILED_USER_DATA_REMEDY}"
+    remedy = f"run {read_log} to see the output, and {advise_on_boot_errors(errors_by_member)}"
     return (Refuse(describe_boot_errors(errors_by_member), remedy),)
 
 
-def _collect_running_user_data_hashes(target: DesiredState, view: ClusterView | None) -> set[str]:
-    """Return the hashes of the documents with which the stack's serving voters were launched."""
+def _collect_proven_user_data_hashes(target: DesiredState, observed: ObservedState) -> set[str]:
+    """Return the hashes of the documents that are known to have worked on one of the stack's serving voters.
+
+    A document that all these voters run counts even if it has failed, because it makes the cluster no worse.
+    """
+    serving = list_serving_members(target.managed_members, observed.view)
+    running_hashes = {target.user_data_hashes.get(managed, "") for managed in serving}
+    if len(running_hashes) == 1:
+        return running_hashes
+
+    proven_hashes = set()
+    for managed in serving:
+        status = observed.voter_statuses.get(managed.identity, InstanceStatus())
+        if status.state == READY and not list_blocking_errors(status.boot_errors):
+            proven_hashes.add(target.user_data_hashes.get(managed, ""))
+    return proven_hashes
+
+
+def list_serving_members(members: Sequence[DesiredMember], view: ClusterView | None) -> list[DesiredMember]:
+    """Return those of ``members`` that are serving voters."""
     voters = view.voters if view else ()
-    serving = (
-        _find_desired_member(target.managed_members, voter) for voter in voters if voter.health.serving
-    )
-    return {target.user_data_hashes.get(managed, "") for managed in serving if managed}
+    serving = (_find_desired_member(members, voter) for voter in voters if voter.health.serving)
+    return [member for member in serving if member]
 
 
 def _plan_wait_if_new_instances_not_ready(

@@ -226,3 +226,56 @@ def test_creation_from_a_snapshot_succeeds_but_the_next_new_document_is_refused(
 
     assert len(world.list_member_names()) == 3
     assert describe_failure("etcd-3") in world.deploy(3, BaseUserData=OTHER_DOCUMENT, Replace3="1").reason
+
+
+def create_stack_with_document_on_one_member(errors: tuple[str, ...]) -> FakeStack:
+    """Create three members, of which only the successor of a dead one runs the document, with these errors."""
+    world = create_stack_with_untried_document()
+    world.boot_errors = errors
+    world.kill(2)
+    assert world.deploy(3, Replace2="1").ok
+
+    world.boot_errors = ERRORS
+    return world
+
+
+@pytest.mark.parametrize(("errors", "is_proven"), [(ERRORS, False), ((), True), (("locale",), True)])
+@pytest.mark.parametrize(("size", "parameters"), [(4, {}), (3, {"Replace1": "1", "Replace3": "1"})])
+def test_member_proves_its_document_only_if_that_has_worked(
+    errors: tuple[str, ...], size: int, parameters: dict[str, str], *, is_proven: bool
+) -> None:
+    world = create_stack_with_document_on_one_member(errors)
+
+    deployment = world.deploy(size, **parameters)
+
+    assert deployment.ok == is_proven
+    assert is_proven or "BaseUserData has failed" in deployment.reason
+
+
+def test_corrected_document_replaces_one_that_has_failed_on_one_member() -> None:
+    world = create_stack_with_document_on_one_member(ERRORS)
+    world.boot_errors = ()
+
+    assert world.deploy(3, BaseUserData=OTHER_DOCUMENT, Replace1="2", Replace2="2", Replace3="2").ok
+    assert list_user_data_warnings(world) == []
+
+
+def test_error_of_locale_is_only_reported() -> None:
+    world = FakeStack(boot_errors=("locale",))
+
+    assert world.deploy(1, BaseUserData=DOCUMENT).ok
+    assert list_user_data_warnings(world) == ["BaseUserData has failed on etcd-1, in cloud-init's locale"]
+
+
+@pytest.mark.parametrize(
+    ("error", "is_script"),
+    [("scripts-user/runcmd", True), ("scripts_user", True), ("bootcmd", True), ("write_files", False)],
+)
+def test_exit_statuses_are_mentioned_only_if_a_script_has_failed(error: str, *, is_script: bool) -> None:
+    world = FakeStack(boot_errors=("locale", error))
+
+    reason = world.deploy(1, BaseUserData=DOCUMENT).reason
+
+    assert "correct BaseUserData" in reason
+    assert "locale" not in reason
+    assert ("exits with 0" in reason) == is_script

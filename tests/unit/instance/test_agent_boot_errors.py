@@ -66,13 +66,16 @@ def test_missing_record_is_no_error(instance: FakeInstance) -> None:
     assert (status.state, status.boot_errors) == (READY, ())
 
 
-def test_failed_module_is_kept_if_a_reboot_has_interrupted_its_stage(instance: FakeInstance) -> None:
+@pytest.mark.parametrize("first_stage", ["init-local", "init"])
+def test_failed_module_is_kept_if_a_reboot_has_interrupted_its_stage(
+    instance: FakeInstance, first_stage: str
+) -> None:
     boot(instance)
     log = instance.folder / "var/log/cloud-init.log"
     log.parent.mkdir()
     messages = (
         "[WARNING]: Running module of-the-image (<module 'a' from 'a.py'>) failed",
-        "[DEBUG]: Cloud-init v. 25.1.4 running 'init-local' at noon",
+        f"[DEBUG]: Cloud-init v. 25.1.4 running '{first_stage}' at noon",
         "[WARNING]: Running module apt-configure (<module 'b' from 'b.py'>) failed",
         "[WARNING]: Invalid cloud-config provided",
     )
@@ -81,6 +84,17 @@ def test_failed_module_is_kept_if_a_reboot_has_interrupted_its_stage(instance: F
     boot(instance)
 
     assert fetch_status().boot_errors == ("apt-configure",)
+
+
+def test_errors_that_came_with_the_image_do_not_count(instance: FakeInstance) -> None:
+    image_error = format_script_error("part-001")
+    boot(instance, image_error)
+    instance.run("sh", str(instance.folder / "save_boot_errors.sh"), "image")
+    assert fetch_status().boot_errors == ()
+
+    boot(instance, image_error, image_error)
+
+    assert fetch_status().boot_errors == ("scripts-user/part-001",)
 
 
 def test_errors_of_all_boots_up_to_the_join_are_kept(instance: FakeInstance) -> None:

@@ -1,7 +1,12 @@
 #!/bin/sh
 # Keep the errors that cloud-init has recorded in the previous boot. This runs at each boot, before cloud-init.
+# In the first boot, `save_boot_errors.sh image` keeps the errors that came with the image.
 cd "${0%/*}" || exit 1
 . ./lib/common.sh
 . ./lib/boot_errors.sh
 
-save_boot_errors
+if [ "${1:-}" = image ]; then
+    save_image_errors
+else
+    save_boot_errors
+fi

@@ -9,6 +9,7 @@
 CLOUD_INIT_OUTPUT_FILE="/var/log/cloud-init-output.log"
 MAX_OUTPUT_LINES=200
 MAX_OUTPUT_BYTES=65536
+MAX_JOURNAL_ENTRIES=3000
 MAX_COMMAND_BYTES=1000
 MINUTES_PER_HOUR=60
 
@@ -25,6 +26,13 @@ print_running_commands() {
     done
 }
 
+# Print what the scripts have sent to the journal. Earlier boots are included, because a reboot may follow a failure.
+print_script_messages() {
+    [ -e "$CLOUD_INIT_OUTPUT_FILE" ] || return 0
+    journalctl -qao with-unit -n "$MAX_JOURNAL_ENTRIES" _TRANSPORT=syslog _TRANSPORT=stdout _TRANSPORT=journal |
+        awk -v output_file="$CLOUD_INIT_OUTPUT_FILE" -f ./lib/find_script_output.awk
+}
+
 if is_member && [ -z "$(find "$CLOUD_INIT_OUTPUT_FILE" -mmin "-$(($1 * MINUTES_PER_HOUR))")" ]; then
     exit 0
 fi
@@ -33,11 +41,13 @@ tail -c "$MAX_OUTPUT_BYTES" "$CLOUD_INIT_OUTPUT_FILE" | print_section "The end o
 if is_running_user_scripts; then
     print_running_commands | print_section "The commands that cloud-init is still running"
 fi
+print_script_messages | print_section "The end of the scripts' output in the journal"
 
 is_member && exit 0
 grep -s '^failed: ' "$STATE_FILE" | print_section "The installation of etcd"
 systemctl list-jobs --no-legend --no-pager | grep -E '[.](service|mount|device) ' |
     print_section "The jobs that systemd has not finished"
 if command -v coreos-cloudinit >/dev/null; then
-    journalctl -qbo cat -n "$MAX_OUTPUT_LINES" -u '*cloudinit*' | print_section "The end of coreos-cloudinit's output"
+    journalctl -qo cat -n "$MAX_OUTPUT_LINES" --boot -u '*cloudinit*' |
+        print_section "The end of coreos-cloudinit's output"
 fi
