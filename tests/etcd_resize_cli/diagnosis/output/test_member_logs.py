@@ -11,10 +11,14 @@ import pytest
 from etcd_resize.model.identity import DesiredMember, Identity
 from etcd_resize.model.maintenance import log_keys
 from etcd_resize_cli.__main__ import build_parser, main
+from tests.support.account.advice import find_advice
 from tests.support.account.clusters import add_cluster
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.services import ACCESS_DENIED, build_error
 from tests.support.account.services.stacks import ResourceRecord, StackRecord
+from tests.support.account.simulated_cluster import SimulatedCluster
+from tests.support.fakes.recovery.recovery_steps import create_stack, get_instance
+from tests.support.fakes.stacks.stack import FakeStack
 
 NOW = datetime.fromtimestamp(FakeAccount().clock.now, UTC)
 
@@ -34,8 +38,8 @@ class MemberLogs:
         self.objects["current"] = gzip.compress(text)
         self.uploads.append({"Instance": "i-2", "Key": "current"})
 
-    def add_saved_log(self, text: bytes, minutes_ago: float) -> None:
-        member = DesiredMember(Identity("etcd", "etcd-2", "10.0.0.2"), "i-1")
+    def add_saved_log(self, text: bytes, minutes_ago: float, name: str = "etcd-2") -> None:
+        member = DesiredMember(Identity("etcd", name, "10.0.0.2"), "i-1")
         saved_at = NOW.timestamp() - minutes_ago * 60
         key = log_keys.format_log_key(log_keys.SAVED_LOG_FOLDER, member, saved_at, "0")
         self.objects[key] = gzip.compress(text)
@@ -195,6 +199,46 @@ def test_why_names_only_the_logs_of_the_failure(
     add_failed_creation(account)
     MemberLogs(account.s3.store.objects).add_saved_log(b"yum: not found\n", minutes_ago)
     assert ("etcd-resize logs etcd-2 --saved" in account.run("etcd-resize why").stdout) == is_named
+
+
+def create_cluster(world: FakeStack) -> SimulatedCluster:
+    cluster = SimulatedCluster(world)
+    assert cluster.account.run("etcd-resize status").exit_status == 0
+    return cluster
+
+
+def fail_growth_with_saved_logs(cluster: SimulatedCluster) -> None:
+    cluster.stack.update(cluster.stack.parameters | {"ClusterSize": "5"})
+
+    minutes_ago = (NOW.timestamp() - cluster.account.clock.now) / 60
+    for name in ("etcd-4", "etcd-5"):
+        MemberLogs(cluster.account.s3.store.objects).add_saved_log(b"booted\n", minutes_ago, name)
+
+
+def test_why_names_the_logs_of_the_new_members_that_have_failed() -> None:
+    cluster = create_cluster(create_stack(3))
+    cluster.world.install_error = "no space left"
+    fail_growth_with_saved_logs(cluster)
+
+    output = cluster.account.run("etcd-resize why").stdout
+
+    assert "etcd-resize logs etcd-4 --saved" in output
+    assert "etcd-resize logs etcd-5 --saved" in output
+
+
+def test_why_leads_to_the_dead_member_that_has_blocked_a_growth() -> None:
+    world = create_stack(3)
+    cluster = create_cluster(world)
+    world.set_power(get_instance(world, 2), is_powered=False)
+    fail_growth_with_saved_logs(cluster)
+
+    output = cluster.account.run("etcd-resize why").stdout
+    assert "--saved" not in output
+
+    for line in (find_advice(output), "etcd-resize resize 5 --yes"):
+        terminal = cluster.account.run(line)
+        assert terminal.exit_status == 0, terminal.output
+    assert len(cluster.world.list_member_names()) == 5
 
 
 def test_why_works_without_access_to_the_logs(account: FakeAccount) -> None:
