@@ -250,6 +250,30 @@ class Layout:
 
         return grown
 
+    def plan_subnets_for_instance_type(self) -> Layout:
+        """Return the layout in which each entry of ``SubnetIds`` offers the instance type. Suitable entries stay.
+
+        Raise CommandError if no other subnet can take the place of an entry.
+        """
+        size = max(len(self.member_names), len(self.parameters.subnets))
+        layout = replace(self, parameters=self.parameters | {"ClusterSize": str(size)})
+
+        for member in layout.member_names:
+            current = layout.get_subnet(member)
+            if not current.zone or current.zone in self.network.offering_zones:
+                continue
+
+            zone = layout.choose_refuge_zone([member], self.network.impaired_zones)
+            if not zone:
+                raise CommandError(
+                    f"AWS has no {self.parameters.instance_type} in {current.zone}, and no subnet in another zone can"
+                    f" take the place of {current.id}: choose another InstanceType"
+                )
+            subnet = layout.list_candidate_subnets(member, zone)[0]
+            layout = replace(layout, parameters=layout.parameters | layout.build_parameters({member: subnet}))
+
+        return layout
+
     def plan_rebalancing(self, members_by_preference: Sequence[str]) -> dict[str, str]:
         """Return the fewest moves after which the cluster survives the loss of any zone, as a zone for each member.
 
