@@ -1,4 +1,4 @@
-"""Check the tags that a user wants to give a stack. This module does no I/O."""
+"""Check and apply the tags that a user wants to give a stack. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -23,3 +23,9 @@ def check_tags(tags: Mapping[str, str]) -> None:
                 f"the tag {tag!r} has the character {refused[0]!r}, which IAM refuses: use only letters, digits,"
                 " spaces and _.:/=+-@, and give each tag separately"
             )
+
+
+def apply_tag_options(tags: Mapping[str, str], options: Mapping[str, str]) -> dict[str, str]:
+    """Return the tags after the changes that ``--tag`` asks for. An option without a value removes its tag."""
+    removed = {name for name, value in options.items() if not value}
+    return {name: value for name, value in {**tags, **options}.items() if name not in removed}

@@ -21,6 +21,7 @@ from etcd_resize_cli.cloud.network import networks
 from etcd_resize_cli.cloud.s3 import uploads
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.command_line.global_options import GlobalOptions
+from etcd_resize_cli.command_line.tags import apply_tag_options
 from etcd_resize_cli.deployment import release_template
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
 from etcd_resize_cli.deployment.checks import preflight
@@ -95,7 +96,7 @@ def choose_settings(
 
     options = stack.options if stack else {}
     vpc = chosen.get("VpcId", "")
-    tag_items = writer.format_tags({**parse_tags(options), **tags})
+    tag_items = writer.format_tags(apply_tag_options(parse_tags(options), tags))
     role = roles.find_role_for_stack(account, name, stack)
     role_arn, role_parameters = _choose_role(account, name, stack, role, echo)
     if problem := _describe_invalid_values(chosen):

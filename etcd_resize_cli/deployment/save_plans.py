@@ -46,6 +46,10 @@ def plan_save(
 ) -> SavePlan:
     """Plan the save in an environment that has the ``listed`` values, and had the ``initial`` ones as the run began."""
     asked = {name: value for name, value in offered.asked.items() if value != listed.get(name)}
+    if not are_parameters:  # An empty value asks for the removal of a tag.
+        asked = {name: value for name, value in asked.items() if value}
+        asked |= {name: "" for name in listed if offered.asked.get(name) == ""}
+
     # A restore confirms its snapshot once, which must not end a test cluster's permanent confirmation.
     if (
         listed.get("RestoreFrom")

@@ -268,7 +268,10 @@ def _write_values(
     setting = environment.get_setting(TAGS_KEY)
     for name, value in tags.items():
         with suppress(ValueError):
-            setting = editing.set_tag(setting, name, value)
+            if _is_tag_removal(environment, name, value):
+                setting = editing.remove_tag(setting, name)
+            else:
+                setting = editing.set_tag(setting, name, value)
             edits.append((TAGS_KEY, setting))
             saved_tags[name] = value
 
@@ -295,6 +298,11 @@ def _write_values(
     return SaveReport(tuple(notes), tuple(warnings))
 
 
+def _is_tag_removal(environment: Environment, name: str, value: str) -> bool:
+    """Return whether a planned write removes a tag. An empty tag that the file lacks is the stack's, and is added."""
+    return not value and name in baseline.parse_values(environment, TAGS_KEY)
+
+
 def _describe_manual_edits(
     environment: Environment, parameters: Mapping[str, str], tags: Mapping[str, str]
 ) -> Iterator[str]:
@@ -308,8 +316,15 @@ def _describe_manual_edits(
         instruction = instructions.describe_parameters_to_commit(environment, parameters)
         yield f"Warning: {environment.file} {risk} will undo this change. To keep it, {instruction}"
 
-    if tags:
-        instruction = instructions.describe_tags_to_commit(environment, tags)
+    removed = [name for name, value in tags.items() if _is_tag_removal(environment, name, value)]
+    if removed:
+        yield (
+            f"Warning: the next sam deploy will bring back {_format_names((), removed)}. To prevent that, edit"
+            f" {environment.describe_location(TAGS_KEY)}."
+        )
+
+    if new_tags := {name: value for name, value in tags.items() if name not in removed}:
+        instruction = instructions.describe_tags_to_commit(environment, new_tags)
         yield f"Warning: the next sam deploy will undo the change of the tags. To keep it, {instruction}"
 
 
@@ -340,9 +355,9 @@ def _format_value_pairs(
             yield name
         else:
             label = f"the tag {format_name(name)}" if key == TAGS_KEY else name
-            yield pattern.format(
-                name=label, listed=_format_value(listed.get(name)), stack=_format_value(value)
-            )
+            is_removed = key == TAGS_KEY and not value
+            stack_text = _format_value(None if is_removed else value)
+            yield pattern.format(name=label, listed=_format_value(listed.get(name)), stack=stack_text)
 
 
 def _format_value(value: str | None) -> str:

@@ -1,4 +1,4 @@
-"""Set one parameter or tag in the value of ``parameter_overrides`` or ``tags``, which becomes a list.
+"""Change one parameter or tag in the value of ``parameter_overrides`` or ``tags``, which becomes a list.
 
 Each edit is parsed again, so it counts only if sam would read the new value, and the same values as before otherwise.
 Included files are never edited, and their values are never copied.
@@ -54,14 +54,21 @@ def set_tag(setting: object, name: str, value: str) -> list[object]:
     return _select_list(candidates, values.parse_tags, values.parse_tags(setting) | {name: value})
 
 
+def remove_tag(setting: object, name: str) -> list[object]:
+    """Return a list for ``tags`` that lacks this tag. Raise ValueError if sam could not read the others back."""
+    items = _replace_items(setting, name, None, values.parse_tags, _split_tags)
+    remaining = {other: value for other, value in values.parse_tags(setting).items() if other != name}
+    return _select_list([items], values.parse_tags, remaining)
+
+
 def _replace_items(
     setting: object,
     name: str,
-    new_item: str,
+    new_item: str | None,
     parse: Callable[[object], Mapping[str, str]],
     split: Callable[[object], Iterator[object]],
 ) -> list[object]:
-    """Return the setting as a list that has ``new_item`` wherever it sets this name.
+    """Return the setting as a list that has ``new_item`` wherever it sets this name. None removes these items.
 
     The other items of a list stay as they are written. A string or a table is split into one item for each name.
     """
@@ -74,7 +81,7 @@ def _replace_items(
             items.extend(new_item if name in parse(part) else part for part in split(item))
         else:
             items.append(item)
-    return items
+    return [item for item in items if item is not None]
 
 
 def _select_list(

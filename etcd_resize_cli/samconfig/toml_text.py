@@ -21,8 +21,8 @@ def parse_document(text: str) -> dict[str, Any]:
 def replace_value(text: str, path: Sequence[str], items: list[object]) -> str:
     """Return the document with a list in place of the value at a path of keys. The caller must check the result.
 
-    An existing list keeps its comments. It can gain and change items, but cannot lose any. A table with lines of its
-    own is only removed, because a list cannot stand in its place.
+    An existing list keeps the comments of the items that stay. A table with lines of its own is only removed, because a
+    list cannot stand in its place.
     """
     document = tomlkit.parse(text)
     if tomlkit.dumps(document) != text:
@@ -72,6 +72,12 @@ def restore_line_ends(original: str, edited: str) -> str:
 
 def _update_array(array: Array, old_items: list[object], new_items: list[object]) -> None:
     """Change only those items of a list that differ, so that each comment stays beside its item."""
+    old_items = list(old_items)
+    for index in reversed(range(len(old_items))):
+        if len(old_items) > len(new_items) and old_items[index] not in new_items:
+            del array[index]
+            del old_items[index]
+
     added_count = len(new_items) - len(old_items)
 
     # The items behind an insertion only move.

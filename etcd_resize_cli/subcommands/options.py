@@ -94,7 +94,7 @@ def add_tag_option(command: argparse.ArgumentParser) -> None:
         type=_parse_tag,
         default=[],
         metavar="NAME=VALUE",
-        help="a tag for the stack and all its resources; repeat the option for more",
+        help="a tag for the stack and all its resources; NAME= removes it; repeat the option for more",
     )
 
 

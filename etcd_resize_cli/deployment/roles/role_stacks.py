@@ -53,6 +53,7 @@ from etcd_resize_cli.cloud.iam.roles import (
 from etcd_resize_cli.cloud.session import denials, outages
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.command_line.tags import apply_tag_options
 from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.deployment.messages.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
@@ -319,7 +320,7 @@ def _deploy_role_stack(
         ),
     }
     if tags:
-        arguments["Tags"] = format_tags({**parse_tags(stack.options if stack else {}), **tags})
+        arguments["Tags"] = format_tags(apply_tag_options(parse_tags(stack.options if stack else {}), tags))
 
     if stack is None:  # All clusters need this stack, so protect it against accidental deletion.
         name = format_role_stack_name(prefix)

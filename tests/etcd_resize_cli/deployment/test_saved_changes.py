@@ -86,6 +86,39 @@ def test_change_is_saved(cluster: SimulatedCluster, line: str, added: dict[str, 
     assert "next sam deploy" not in output
 
 
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ('["team=a"]', "[]"),
+        ("['team=\"\"']", "[]"),
+        ('"team=a stage=b"', '["stage=b"]'),
+        ('["team=a", "stage=b", "team=c"]', '["stage=b"]'),
+        ('[\n  "team=a", # old\n  "stage=b", # stays\n]', '[\n  "stage=b", # stays\n]'),
+        ('["stage=b"]', '["stage=b"]'),
+    ],
+)
+def test_empty_value_removes_the_last_tag_from_the_stack_and_the_file(
+    cluster: SimulatedCluster, before: str, after: str
+) -> None:
+    cluster.stack.details["Tags"] = [{"Key": "team", "Value": "a"}]
+    write_environment(f"{LISTED}tags = {before}\n")
+
+    output = run(cluster, "deploy --tag team=")
+
+    assert cluster.stack.details["Tags"] == []
+    assert FILE.read_text(encoding="utf-8") == f"{HEADER}{LISTED}tags = {after}\n"
+    assert "Warning" not in output
+
+
+def test_removed_tag_is_not_taken_from_the_chosen_environment(cluster: SimulatedCluster) -> None:
+    write_environment(f'{LISTED}tags = ["team=a", "stage=b"]\n')
+
+    output = run(cluster, "deploy --config-env default --tag team=")
+
+    assert cluster.stack.details["Tags"] == [{"Key": "stage", "Value": "b"}]
+    assert f"{SAVED}the tag team a → unset\n" in output
+
+
 def test_upgrade_saves_only_the_version(cluster: SimulatedCluster) -> None:
     write_environment(LISTED)
 
