@@ -24,6 +24,8 @@ The following files apply to the whole account:
 
     zones               The number of availability zones. The default is 3.
     not-offered         Each line has an instance type or `lambda`, and the name of a zone that does not offer it.
+    metadata-tags       The account's default puts tags into the instance metadata, so EC2 refuses a key with a space
+                        or a slash. The file needs a line.
     no-capacity         Each line names a zone in which instances can neither be launched nor started. The line can
                         also name a cluster or an instance type, to which it is then limited.
     zone-outage         Each line names a zone whose instances are unreachable, and can be limited in the same way.

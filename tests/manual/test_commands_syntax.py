@@ -9,6 +9,7 @@ import re
 import shlex
 from argparse import ArgumentParser
 from collections.abc import Iterator
+from itertools import pairwise
 
 import botocore.session
 from botocore import xform_name
@@ -160,7 +161,8 @@ def test_etcd_resize_commands_parse_and_use_declared_parameters() -> None:
         assert is_accepted(build_parser(), [*words, "--help"] if has_no_arguments else words), (
             f"{page}: {command}"
         )
-        named = {word.partition("=")[0] for word in words if re.match(r"[A-Z]\w+=", word)}
+        untagged = [word for previous, word in pairwise(words) if previous != "--tag"]
+        named = {word.partition("=")[0] for word in untagged if re.match(r"[A-Z]\w+=", word)}
         role_parameters = (
             set(release_files.load_template("prefix-role.yaml")["Parameters"])
             if words[0] == "role"

@@ -25,9 +25,11 @@ from etcd_resize_cli.cloud.iam.operator_policies import (
 )
 from etcd_resize_cli.cloud.iam.role_prefixes import LIST_PARAMETERS, MAX_PREFIX_LENGTH, RoleReach
 from etcd_resize_cli.cloud.session.permissions import GRANTS_BY_POLICY
+from etcd_resize_cli.diagnosis.remedies.advice import look_up_remedy
 from playground.host.tools import ROOT
 from scripts.service_role import __main__ as service_role
 from scripts.service_role.names import build_arn_pattern
+from tests.support.checkout.doc_pages import read_command_blocks
 from tests.support.stacks.policy_evaluation import ACCOUNT, Statement, is_allowed, resolve_template
 
 IAM, HERE = f"arn:aws:iam::{ACCOUNT}", f"eu-west-1:{ACCOUNT}"
@@ -595,3 +597,27 @@ def test_operators_of_the_default_role_cannot_change_the_stacks_of_the_service_r
 
     assert "cloudformation:updateterminationprotection" in list_changes("etcd-staging")
     assert list_changes("etcd-resize-role") == list_changes("etcd-resize-role-orders") == set()
+
+
+@pytest.mark.parametrize(
+    "action",
+    [
+        "CreateGrant",
+        "Decrypt",
+        "DescribeKey",
+        "GenerateDataKeyWithoutPlaintext",
+        "ReEncryptFrom",
+        "ReEncryptTo",
+    ],
+)
+def test_advised_grant_lets_the_role_use_the_ebs_key_of_another_account(action: str) -> None:
+    assert "missing-permission.md" in look_up_remedy("Client.InternalError: Client error on launch").remedy
+
+    key = KEY.replace(ACCOUNT, "999999999999")
+    blocks = read_command_blocks("docs/incidents/missing-permission.md")
+    (commands,) = blocks["Use an EBS key of another account"]
+    _, document, _ = "\n".join(commands).replace("KEY_ARN", key).split("'")
+    request = (f"kms:{action}", key, {"kms:ViaService": "ec2.eu-west-1.amazonaws.com"})
+
+    assert not is_allowed(get_statements("role"), *request)
+    assert is_allowed([*get_statements("role"), *json.loads(document)["Statement"]], *request)

@@ -216,8 +216,9 @@ AWS_ERROR_ADVICE = (
     ),
     Advice(
         ("not supported in your requested Availability Zone",),
-        "Choose other `SubnetIds`: `etcd-resize vpc --instance-type TYPE` prints those that have this type. For a"
-        " new VPC of `network.yaml`, add `$(etcd-resize vpc --zones)` to the parameters.",
+        "Choose other `SubnetIds`: `etcd-resize vpc --instance-type TYPE` prints those that have this type. Repeat"
+        " the change with the printed parameters. For a new VPC of `network.yaml`, add"
+        " `$(etcd-resize vpc --zones)` to the parameters.",
     ),
     Advice(
         ("does not match the architecture",),
@@ -321,7 +322,15 @@ AWS_ERROR_ADVICE = (
         "EC2 cannot encrypt the volume. If your account's default key for EBS is your own KMS key, enable"
         " it. In its policy, allow the stack's service role `kms:CreateGrant`, `kms:Decrypt`, `kms:DescribeKey`,"
         " `kms:GenerateDataKeyWithoutPlaintext` and `kms:ReEncrypt*`. The same holds for the key of an encrypted"
-        " image.",
+        " image. If the key belongs to another account, [the role needs a grant, too]"
+        "(../incidents/missing-permission.md#use-an-ebs-key-of-another-account).",
+    ),
+    Advice(
+        ("is not a valid tag key. Tag keys must match pattern",),
+        "EC2 refuses such a key if the instance metadata includes the tags, which a default of your account can turn"
+        " on. Have an administrator turn that default off, or remove the tag, and then repeat the change."
+        " `etcd-resize deploy --tag 'KEY='` removes the tag. If a member is dead, give this option to"
+        " `etcd-resize replace` instead.",
     ),
     Advice(
         ("Unable to fetch parameters",),

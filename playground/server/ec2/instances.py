@@ -35,6 +35,7 @@ RESTARTING_PROPERTIES = (
 )
 """The properties whose change makes CloudFormation stop and start an instance."""
 MAX_USER_DATA_BYTES = 16_384
+METADATA_TAG_KEY_PATTERN = re.compile(r"[0-9a-zA-Z\-_+=,.@:]{1,255}")
 
 
 class InstanceHandler:
@@ -122,6 +123,8 @@ class InstanceHandler:
         """
         instance_type, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
         _check_architecture(instance_type, image)
+        if limits.read_control_lines(self._control_dir, "metadata-tags"):
+            _check_tags_for_metadata(properties)
         if limits.read_plan(self._control_dir) == "FREE" and instance_type not in limits.FREE_PLAN_TYPES:
             raise Ec2Error(
                 "InvalidParameterCombination", "The specified instance type is not eligible for Free Tier."
@@ -265,6 +268,20 @@ def _check_architecture(instance_type: str, image: str) -> None:
             f" '{actual}' of the specified AMI. Specify an instance type and an AMI that have matching architectures,"
             " and try again.",
         )
+
+
+def _check_tags_for_metadata(properties: Record) -> None:
+    """Raise Ec2Error if the instance metadata cannot hold one of the tags, unless the instance keeps them out of it."""
+    if properties.get("MetadataOptions", {}).get("InstanceMetadataTags") == "disabled":
+        return
+
+    for key in (tag["Key"] for tag in properties.get("Tags") or []):
+        if key in {".", "..", "_index"} or not METADATA_TAG_KEY_PATTERN.fullmatch(key):
+            raise Ec2Error(
+                "InvalidParameterValue",
+                f"'{key}' is not a valid tag key. Tag keys must match pattern ({METADATA_TAG_KEY_PATTERN.pattern}),"
+                " and must not be a reserved name ('.', '..', '_index')",
+            )
 
 
 def _build_placement(properties: Record, zone: str) -> Placement:
