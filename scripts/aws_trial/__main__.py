@@ -29,14 +29,13 @@ from scripts.aws_trial.assumptions import (
     list_unconfirmed_assumptions,
     select_playground_assumptions,
 )
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME
 from scripts.aws_trial.report import render_report
 from scripts.aws_trial.resources import (
     CLIENT_STACK_NAME,
-    INSTANCE_STACK_NAME,
     KEYS_STACK_NAME,
     OTHER_VPC_STACK_NAME,
     PROBES_NAME,
+    SAM_STACK_NAME,
 )
 from scripts.aws_trial.trial import Trial
 
@@ -60,13 +59,17 @@ The trial creates these resources in the account {account}, in {region}:
 - the stack {other_vpc}: an empty VPC
 - a bucket for sam's uploads, and one in another region
 - the bucket to which etcd-resize uploads releases. An existing one stays, and keeps the uploaded files
-
-It runs the commands role, deploy, resize, logs, snapshot, restore, repair and delete on its own stack, and sam deploy.
+{sam_uploads}
+It runs sam deploy on its own stack, and role, deploy, resize, logs, snapshot, restore, repair, delete and purge.
 It skips the probes that the account forbids, and lists them in the report.
 
 It takes up to {hours:.0f} hours, most of them at the end: AWS is slow to delete the network interfaces of functions.
 It costs about ${dollars:.2f}, for up to {peak_size} {instance_type}.
 At the end, and after a failure or Ctrl-C, it deletes what it created. AWS deletes the KMS keys within 30 days.
+"""
+SAM_UPLOADS_TEMPLATE = """\
+- the folder {name}/ in sam's own bucket, for the README's sam build and sam deploy
+- that bucket and its stack {stack}, if the region has none. Both stay, because all users of sam share them
 """
 
 
@@ -145,20 +148,22 @@ def _run_trial_and_write_report(
 
     With ``is_real_aws``, ask for confirmation first.
     """
-    folder, role_prefix = options.result, "" if options.whole_account else CLUSTER_STACK_NAME
-    trial = Trial(folder, vpc_cidr, print_progress, is_aws=is_real_aws, role_prefix=role_prefix)
+    folder = options.result
+    trial = Trial(folder, vpc_cidr, print_progress, is_aws=is_real_aws, whole_account=options.whole_account)
     # The trial also runs code of the Lambda functions, whose clients do not read AWS_REGION.
     os.environ["AWS_DEFAULT_REGION"] = trial.account.region
+    sam_uploads = SAM_UPLOADS_TEMPLATE.format(name=trial.cluster_name, stack=SAM_STACK_NAME)
     placeholders = {
-        "name": CLUSTER_STACK_NAME,
-        "role": format_role_name(role_prefix),
+        "sam_uploads": sam_uploads if trial.takes_readme_route else "",
+        "name": trial.cluster_name,
+        "role": format_role_name(trial.role_prefix),
         "client": CLIENT_STACK_NAME,
         "account": trial.account.account_id,
         "region": trial.account.region,
         "hours": MAX_DURATION_HOURS,
         "probes": PROBES_NAME,
         "keys": KEYS_STACK_NAME,
-        "instance": INSTANCE_STACK_NAME,
+        "instance": trial.resources.instance_stack,
         "other_vpc": OTHER_VPC_STACK_NAME,
         "instance_type": trial.layout.instance_type,
         "peak_size": trial.layout.peak_size,

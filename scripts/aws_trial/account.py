@@ -14,7 +14,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import find_stack
 from etcd_resize_cli.cloud.session.account import Account
 from playground.client.account import PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE, Event
+from scripts.aws_trial.observations import STACK_RESOURCE_TYPE, TRIAL_PREFIX, Event
 
 POLL_INTERVAL_SECONDS = 2.0
 PROGRESS_INTERVAL_SECONDS = 30.0
@@ -27,6 +27,8 @@ class TrialAccount(Account, StackReader):
     def __init__(self, echo: Callable[[str], None]) -> None:
         super().__init__()
         self._echo = echo
+        self.cluster_name = TRIAL_PREFIX
+        """The name of the stack on which the commands act."""
 
     @property
     def credentials_source(self) -> str:
@@ -35,7 +37,7 @@ class TrialAccount(Account, StackReader):
 
     def run_command(self, *arguments: str) -> tuple[int, str]:
         """Run ``etcd-resize`` for the trial's cluster, and return its exit status and its standard output."""
-        arguments = (*arguments, "--stack", CLUSTER_STACK_NAME, "--region", self.region)
+        arguments = (*arguments, "--stack", self.cluster_name, "--region", self.region)
         self._echo(f"$ etcd-resize {shlex.join(arguments)}")
         return self.run_program(sys.executable, "-u", "-m", "etcd_resize_cli", *arguments)
 

@@ -21,6 +21,7 @@ from scripts.aws_trial.subjects import (
     nested_change_sets,
     permissions,
     quotas,
+    readme_route,
     resource_order,
     secrets_manager,
     snapshots,
@@ -35,6 +36,9 @@ from scripts.aws_trial.subjects.snapshots import NEW_CHECK_MEMORY_MB
 Assumptions: TypeAlias = Mapping[str, Callable[[TrialObservations], CheckResult | None]]
 ASSUMPTIONS: Assumptions = {
     "CloudFormation has all permissions with the service role": permissions.check_service_role_permissions,
+    "The README's steps create and resize a cluster, with the default role and sam's own bucket": (
+        readme_route.check_sam_creates_and_resizes_cluster
+    ),
     "KMS sets `aws:RequestTag` for a new key, and `aws:PrincipalArn` in its lockout check": (
         permissions.make_resource_operation_check("AWS::KMS::Key", "CREATE")
     ),
@@ -49,6 +53,9 @@ ASSUMPTIONS: Assumptions = {
     ),
     "The functions have all permissions within their boundary": permissions.check_function_permissions,
     "The commands of `etcd-resize` succeed": workload.check_commands_succeed,
+    "`etcd-resize purge` removes the buckets of the deleted cluster": lambda facts: check_list_is_empty(
+        facts.purge_failures, "none is left"
+    ),
     "A restore brings back the keys of the snapshot": snapshots.check_restore_returns_to_snapshot,
     "A presigned upload without a header gets the bucket's default KMS key": (
         kms_keys.check_presigned_upload_gets_default_key
@@ -157,6 +164,10 @@ ASSUMPTIONS: Assumptions = {
         ec2_instances.check_instances_tagged_with_nested_stack_id
     ),
     "EC2 finds an instance by the addresses of its network interfaces": ec2_instances.check_instances_found_by_address,
+    "DescribeVolumes lists the root volume under the `RootDeviceName` of its instance": (
+        ec2_instances.check_root_volumes_found
+    ),
+    "ListStacks gives the `ParentId` of a deleted nested stack": stack_operations.check_deleted_stacks_keep_parent_id,
     "An update keeps a VPC that was associated with the hosted zone by hand": dns.check_zone_association_survives,
     "DescribeEvents gives the reason why a change set has failed its validation": (
         stack_operations.check_validation_reason_readable
@@ -232,6 +243,7 @@ ASSUMPTIONS: Assumptions = {
 }
 """The check for each assumption. The most uncertain assumptions come first."""
 CHECKS_BY_PROBE: Mapping[Probe, Collection[Callable[[TrialObservations], CheckResult | None]]] = {
+    Probe.README_ROUTE: [readme_route.check_sam_creates_and_resizes_cluster],
     Probe.THREE_MEMBERS: [resource_order.check_parallel_stack_deletion],
     Probe.OTHER_REGION: [snapshots.check_cross_region_copy],
     Probe.OTHER_VPC: [dns.check_zone_association_survives],

@@ -8,10 +8,11 @@ from enum import StrEnum
 
 from etcd_resize_cli.deployment.checks.quota import Usage
 
-CLUSTER_STACK_NAME = "trial-etcd"
-"""The name of the trial's cluster, and the prefix of its role, which must not overlap the default prefix ``etcd``.
+TRIAL_PREFIX = "trial-etcd"
+"""The prefix of the probes' stacks, which must not overlap the default prefix ``etcd``.
 
-A longer name would exceed the 63 characters of a bucket's name in some regions.
+Outside the README's route, it is also the name of the cluster and the prefix of its role. A longer one would exceed
+the 63 characters of a bucket's name in some regions.
 """
 INSTANCE_RESOURCE_TYPE, STACK_RESOURCE_TYPE = "AWS::EC2::Instance", "AWS::CloudFormation::Stack"
 
@@ -56,6 +57,7 @@ class NestedChangeSetRecord:
 class Probe(StrEnum):
     """A part of the trial that is skipped if the account does not allow it."""
 
+    README_ROUTE = "the README's route with the default role and sam's own bucket"
     THREE_MEMBERS = "a cluster of three members"
     OTHER_REGION = "the copy of a snapshot to another region"
     OTHER_VPC = "the association of another VPC"
@@ -124,6 +126,8 @@ class Event:
 class TrialObservations:
     """The observations of a trial. A value is None or empty if the trial did not get that far."""
 
+    cluster_name: str = TRIAL_PREFIX
+    """The name of the cluster's stack."""
     credentials: str = ""
     """The source of boto3's credentials, such as ``login``, and their remaining lifetime."""
     phase_seconds: dict[str, float] = field(default_factory=dict)
@@ -134,6 +138,8 @@ class TrialObservations:
     """The name and the exit status of each subcommand of ``etcd-resize`` that the trial ran."""
     peak_size: int = 0
     """The size to which the cluster grew."""
+    sizes_deployed_with_sam: list[int] = field(default_factory=list)
+    """The stack's ``ClusterSize`` after each ``sam deploy`` of the README's route."""
     restore_key_counts: tuple[int, int, int] | None = None
     """The number of keys at the time of the snapshot, before the restore, and after the restore."""
     repeated_subnet: str | None = None
@@ -155,6 +161,8 @@ class TrialObservations:
     """The value of an output that comes from a custom resource's response with NoEcho."""
     volumes: list[tuple[int, bool]] = field(default_factory=list)
     """The size in GiB of each volume of the members, and whether it is encrypted."""
+    found_root_volumes: list[bool] = field(default_factory=list)
+    """For each member, whether DescribeVolumes listed a volume under the ``RootDeviceName`` of its instance."""
     protected: list[bool] = field(default_factory=list)
     """For each member, whether its instance has termination protection."""
     public_addresses: list[str] = field(default_factory=list)
@@ -258,5 +266,9 @@ class TrialObservations:
     """The number of DNS records of the last member, and the seconds until writing them again was in sync."""
     soa_ttls: list[int] | None = None
     """The TTL of each SOA record in the cluster's domain. The stack's own zone has one such record."""
+    found_parent_ids: list[bool] = field(default_factory=list)
+    """For each deleted nested stack, whether ListStacks named its parent."""
+    purge_failures: list[str] | None = None
+    """The buckets that ``etcd-resize purge`` has left, and its exit status if it has failed."""
     leftover_resources: list[str] | None = None
     """The resources that still existed after the trial had deleted everything."""

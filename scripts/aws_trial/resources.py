@@ -1,7 +1,8 @@
 """Name the resources of the trial, and delete them afterwards.
 
 A resource belongs to the trial only if it did not exist when the trial began. The service role and the upload bucket
-are shared by all clusters, so they also stay if another cluster may have started to use them.
+are shared by all clusters, so they also stay if another cluster may have started to use them. sam's own
+bucket always stays, because any other application can start to use it.
 """
 
 from __future__ import annotations
@@ -16,40 +17,47 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code, paginate, parse_stack_parameters
 from etcd_resize.model.aws.stack_status import StackStatus
-from etcd_resize_cli.cloud.cloudformation.stacks import iter_deleted_stacks
 from etcd_resize_cli.cloud.iam import roles
+from etcd_resize_cli.cloud.iam.role_prefixes import DEFAULT_PREFIX, find_prefix_error
 from etcd_resize_cli.cloud.s3.uploads import format_upload_bucket_name
+from etcd_resize_cli.deployment.roles.role_stacks import list_stacks
 from playground.client.account import PlaygroundError, delete_bucket
 from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from scripts.aws_trial.account import TrialAccount
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, Event
+from scripts.aws_trial.observations import INSTANCE_RESOURCE_TYPE, TRIAL_PREFIX, Event
 
-CLIENT_STACK_NAME = f"{CLUSTER_STACK_NAME}-client"
-DESCRIPTIONS_STACK_NAME = f"{CLUSTER_STACK_NAME}-descriptions"
-EXPIRY_STACK_NAME = f"{CLUSTER_STACK_NAME}-late"
-INSTANCE_STACK_NAME = f"{CLUSTER_STACK_NAME}-instance"
-KEYS_STACK_NAME = f"{CLUSTER_STACK_NAME}-keys"
-NETWORK_STACK_NAME = f"{CLUSTER_STACK_NAME}-network"
-OTHER_VPC_STACK_NAME = f"{CLUSTER_STACK_NAME}-other-vpc"
-PROBES_NAME = f"{CLUSTER_STACK_NAME}-probes"
+CLIENT_STACK_NAME = f"{TRIAL_PREFIX}-client"
+DESCRIPTIONS_STACK_NAME = f"{TRIAL_PREFIX}-descriptions"
+EXPIRY_STACK_NAME = f"{TRIAL_PREFIX}-late"
+KEYS_STACK_NAME = f"{TRIAL_PREFIX}-keys"
+NETWORK_STACK_NAME = f"{TRIAL_PREFIX}-network"
+OTHER_VPC_STACK_NAME = f"{TRIAL_PREFIX}-other-vpc"
+PROBES_NAME = f"{TRIAL_PREFIX}-probes"
 """The name of the stack of ``probes.yaml`` and of its SSM parameter, and the prefix of the secrets' names."""
-STACK_NAMES = (
-    CLUSTER_STACK_NAME,
-    INSTANCE_STACK_NAME,
-    EXPIRY_STACK_NAME,
-    KEYS_STACK_NAME,
-    PROBES_NAME,
-    DESCRIPTIONS_STACK_NAME,
-    CLIENT_STACK_NAME,
-    OTHER_VPC_STACK_NAME,
-    NETWORK_STACK_NAME,
-)
-"""The stacks of the trial, in the order of their deletion. Those that cost money come first."""
+SAM_STACK_NAME = "aws-sam-cli-managed-default"
 BUCKET_RESOURCE_TYPE = "AWS::S3::Bucket"
 KEY_RESOURCE_TYPE = "AWS::KMS::Key"
 KEY_DELETION_DAYS = 7
 """The shortest time after which KMS deletes a key."""
 NOT_FOUND_CODE_PATTERN = re.compile("404|NoSuch|NotFound")
+
+
+def find_default_role_conflict(account: TrialAccount) -> str:
+    """Return why the trial must not create the default role, or an empty string if it may.
+
+    The reason names none of the user's resources, because the report is meant to be published.
+    """
+    if roles.describe_role(account, DEFAULT_PREFIX):
+        return "the account has the default role already"
+    if find_prefix_error(DEFAULT_PREFIX, roles.list_role_prefixes(account)):
+        return f"the prefix of another service role overlaps {DEFAULT_PREFIX}"
+
+    stacks, errors_by_region = list_stacks(account)
+    if any(stack["StackName"].startswith(DEFAULT_PREFIX) for stack in stacks):
+        return f"the account has a stack whose name begins with {DEFAULT_PREFIX}"
+    if errors_by_region:
+        return f"the stacks of {min(errors_by_region)} cannot be listed"
+    return ""
 
 
 class TrialResources:
@@ -66,6 +74,22 @@ class TrialResources:
         # The service role may read buckets whose names have this prefix.
         self.bucket = f"{self._upload_bucket}-trial"
         self.copy_bucket = f"{self.bucket}-copies"
+        # The service role creates this stack, so its name needs the role's prefix.
+        self.instance_stack = f"{account.cluster_name}-instance"
+        self._stack_names = (
+            account.cluster_name,
+            self.instance_stack,
+            EXPIRY_STACK_NAME,
+            KEYS_STACK_NAME,
+            PROBES_NAME,
+            DESCRIPTIONS_STACK_NAME,
+            CLIENT_STACK_NAME,
+            OTHER_VPC_STACK_NAME,
+            NETWORK_STACK_NAME,
+        )
+        """The stacks of the trial, in the order of their deletion. Those that cost money come first."""
+        self.purge_failures: list[str] | None = None
+        """What went wrong in the purge, or None if there was no bucket to purge."""
         self._stack_ids: dict[str, str] = {}
         self._leftovers: list[str] = []
         self._owns_parameter = False
@@ -76,7 +100,10 @@ class TrialResources:
 
         Call this again after a prompt, during which the account may have changed.
         """
-        taken = [f"the stack {name}" for name in STACK_NAMES if self._account.describe_stack(name)]
+        if self._role_prefix == DEFAULT_PREFIX and (conflict := find_default_role_conflict(self._account)):
+            raise PlaygroundError(f"Nothing was created, because {conflict}. Start the trial again.")
+
+        taken = [f"the stack {name}" for name in self._stack_names if self._account.describe_stack(name)]
         taken += [
             f"the bucket {name}"
             for name in (self.bucket, self.copy_bucket)
@@ -93,7 +120,6 @@ class TrialResources:
         )
         self._owns_upload_bucket = not self._exists(BUCKET_RESOURCE_TYPE, self._upload_bucket)
         self._initial_deployments = self._list_cluster_deployments()
-        self._has_earlier_cluster = any(iter_deleted_stacks(self._account, CLUSTER_STACK_NAME))
 
     def create_parameter(self, value: str) -> None:
         """Create the SSM parameter of the probes. Raise ClientError if it exists already."""
@@ -102,7 +128,7 @@ class TrialResources:
 
     def remember_stack_ids(self) -> None:
         """Remember the IDs of the trial's stacks, because a deleted stack cannot be found by its name."""
-        for name in STACK_NAMES:
+        for name in self._stack_names:
             self._remember_stack_id(name)
 
     def _remember_stack_id(self, name: str) -> None:
@@ -117,15 +143,18 @@ class TrialResources:
 
     def delete_all(self) -> list[str]:
         """Delete everything that the trial created, and return a description of each resource that may remain."""
-        for name in STACK_NAMES:
+        for name in self._stack_names:
             with self._continue_after_error(f"the stack {name}"):
                 self._delete_stack(name)
         with self._continue_after_error("what the cluster's stack retains"):
             self._purge_cluster()
+        if self._role_prefix == DEFAULT_PREFIX:
+            with self._continue_after_error(f"the folder {self._account.cluster_name}/ in sam's bucket"):
+                self._delete_sam_folder()
         resources = set[tuple[str, str]]()
         snapshot_keys = set[str]()
         with self._continue_after_error("the resources that the stacks retain"):
-            events = self.collect_events(*STACK_NAMES)
+            events = self.collect_events(*self._stack_names)
             resources = {(event.resource_type, event.physical_id) for event in events if event.physical_id}
             snapshot_keys = {event.physical_id for event in events if event.logical_id == "SnapshotKey"} - {
                 ""
@@ -172,14 +201,14 @@ class TrialResources:
         )
         if not (status := get_status(name)):
             return
-        if name == CLUSTER_STACK_NAME and status != StackStatus.REVIEW_IN_PROGRESS:
+        if name == account.cluster_name and status != StackStatus.REVIEW_IN_PROGRESS:
             has_failed, _ = account.run_command("delete", "--yes")
             if has_failed:
                 account.run_command("delete", "--yes", "--without-snapshot")
         if (
             account.describe_stack(name)
             and account.delete_stack(name) == "DELETE_FAILED"
-            and name == INSTANCE_STACK_NAME
+            and name == self.instance_stack
         ):
             # This failure is what the stack probes. ``delete_all`` verifies that the instance is gone.
             account.delete_stack(name, "FORCE_DELETE_STACK")
@@ -187,12 +216,42 @@ class TrialResources:
             raise PlaygroundError(f"It is in {status}. {account.get_failure_reason(name)}")
 
     def _purge_cluster(self) -> None:
-        """Run ``purge``, unless it would also remove what a stack from before the trial has left.
+        """Run ``purge`` for the buckets that the cluster's stack has created, and record its failures.
 
         The later steps remove whatever it leaves, so that the cleanup does not depend on the command under trial.
         """
-        if CLUSTER_STACK_NAME in self._stack_ids and not self._has_earlier_cluster:
-            self._account.run_command("purge", "--yes")
+        created_buckets = {
+            event.physical_id
+            for event in self.collect_events(self._account.cluster_name)
+            if (event.resource_type, event.status) == (BUCKET_RESOURCE_TYPE, "CREATE_COMPLETE")
+        }
+        buckets = sorted(name for name in created_buckets if self._exists(BUCKET_RESOURCE_TYPE, name))
+        if not buckets:  # Without names, the command would also remove what earlier stacks have left.
+            return
+
+        status, _ = self._account.run_command("purge", "--yes", *buckets)
+
+        self.purge_failures = [
+            f"{name} is left" for name in buckets if self._exists(BUCKET_RESOURCE_TYPE, name)
+        ]
+        if status:
+            self.purge_failures.append(f"`purge` exited with {status}")
+
+    def _delete_sam_folder(self) -> None:
+        """Delete the cluster's folder in sam's bucket. Raise PlaygroundError if the cluster still needs it."""
+        account = self._account
+        if account.describe_stack(account.cluster_name):
+            raise PlaygroundError(f"The stack {account.cluster_name} needs it until it is deleted.")
+        if not (bucket := account.get_outputs(SAM_STACK_NAME).get("SourceBucket")):
+            return
+
+        s3 = account.client("s3")
+        pages = s3.get_paginator("list_object_versions").paginate(
+            Bucket=bucket, Prefix=f"{account.cluster_name}/"
+        )
+        for page in list(pages):
+            for version in (*page.get("Versions", ()), *page.get("DeleteMarkers", ())):
+                s3.delete_object(Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])
 
     def _delete_bucket(self, name: str) -> None:
         """Delete a bucket if it exists, unless it is shared. Raise PlaygroundError if the cluster still needs it."""
@@ -200,8 +259,8 @@ class TrialResources:
             return
         if name == self._upload_bucket and not self._owns_upload_bucket:
             self._echo(f"The bucket {name} existed before the trial, so it stays, with the uploaded release.")
-        elif name != self.copy_bucket and self._account.describe_stack(CLUSTER_STACK_NAME):
-            raise PlaygroundError(f"The stack {CLUSTER_STACK_NAME} needs it until it is deleted.")
+        elif name != self.copy_bucket and self._account.describe_stack(self._account.cluster_name):
+            raise PlaygroundError(f"The stack {self._account.cluster_name} needs it until it is deleted.")
         elif name == self._upload_bucket and self._list_cluster_deployments() - self._initial_deployments:
             self._echo(f"The bucket {name} stays, because another cluster was deployed during the trial.")
         else:

@@ -22,7 +22,7 @@ from playground.client.account import PlaygroundError
 from playground.host import tools
 from scripts.aws_trial import capacity
 from scripts.aws_trial.context import CLIENT_TEMPLATE, TRIAL_DIR, TrialContext
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, Probe
+from scripts.aws_trial.observations import Probe
 from scripts.aws_trial.resources import (
     CLIENT_STACK_NAME,
     DESCRIPTIONS_STACK_NAME,
@@ -43,6 +43,7 @@ from scripts.aws_trial.subjects import (
     nested_change_sets,
     permissions,
     quotas,
+    readme_route,
     secrets_manager,
     snapshots,
     ssm_parameters,
@@ -74,7 +75,8 @@ class Trial(TrialContext):
         with self.time_phase("clean up"):
             self.echo("Ctrl-C is ignored until the cleanup has finished.")
             self.facts.leftover_resources = self.resources.delete_all()
-        events = self.resources.collect_events(CLUSTER_STACK_NAME, CLIENT_STACK_NAME, NETWORK_STACK_NAME)
+            self.facts.purge_failures = self.resources.purge_failures
+        events = self.resources.collect_events(self.cluster_name, CLIENT_STACK_NAME, NETWORK_STACK_NAME)
         self.facts.events = [event for event in events if event not in self.express_events]
 
     def _run_phases(self) -> None:
@@ -97,7 +99,7 @@ class Trial(TrialContext):
             dns.probe_manual_zone_association(self)
         lambda_functions.measure_cold_and_warm_start_times(self)
         alarms.observe_alarm_history(
-            self, self.account.get_physical_ids(CLUSTER_STACK_NAME)["Watch/HealthSilentAlarm"]
+            self, self.account.get_physical_ids(self.cluster_name)["Watch/HealthSilentAlarm"]
         )
         with self.time_phase("change the type of a resource"):
             stack_operations.try_resource_type_change(self)
@@ -121,17 +123,21 @@ class Trial(TrialContext):
             # Both stacks wait for Lambda to release its network interfaces, so they are deleted concurrently.
             self.account.client("cloudformation").delete_stack(StackName=CLIENT_STACK_NAME)
             self.run_command("delete", "--yes")
+        stack_operations.record_parents_of_deleted_stacks(self)
         unlisted_instance.finish_unlisted_instance_probe(self)
 
     def _create_cluster_and_client(self, network: Mapping[str, str]) -> None:
         """Deploy a cluster of one member, and a Lambda function that writes to it from inside the VPC."""
         with self.time_phase("create a cluster of one member"):
-            self.run_command(
-                "deploy", "ClusterSize=1", *(f"{name}={value}" for name, value in network.items())
-            )
-            summary = self.account.client("cloudformation").get_template_summary(StackName=CLUSTER_STACK_NAME)
+            parameters = {"ClusterSize": "1", **network}
+            if self.takes_readme_route:
+                readme_route.create_cluster(self, parameters)
+            else:
+                self.run_command("deploy", *(f"{name}={value}" for name, value in parameters.items()))
+
+            summary = self.account.client("cloudformation").get_template_summary(StackName=self.cluster_name)
             self.facts.resource_types = summary.get("ResourceTypes", [])
-            template = fetch_processed_template(self.account, CLUSTER_STACK_NAME)
+            template = fetch_processed_template(self.account, self.cluster_name)
             self.facts.template_types = [resource["Type"] for resource in template["Resources"].values()]
             self.facts.template_metadata = template.get("Metadata", {}).get("EtcdResize", {})
         with self.time_phase("create a client in the VPC"):
@@ -150,9 +156,12 @@ class Trial(TrialContext):
             self.record_skip(
                 Probe.THREE_MEMBERS, f"the vCPU quota has room for only {size} {self.layout.instance_type}"
             )
-        initial_names = self.account.get_dns_endpoints(CLUSTER_STACK_NAME)
+        initial_names = self.account.get_dns_endpoints(self.cluster_name)
         with workload.write_keys_in_background(self), self.time_phase(f"1 to {size} members"):
-            self.run_command("resize", str(size))
+            if self.takes_readme_route:
+                readme_route.deploy_parameters(self, {"ClusterSize": str(size)})
+            else:
+                self.run_command("resize", str(size))
         ec2_instances.record_instance_attributes_and_volumes(self)
         with self.skip_if_forbidden(Probe.QUOTA):
             quotas.observe_quota_and_image_size(self)
@@ -173,7 +182,7 @@ class Trial(TrialContext):
         self.facts.keys_found_by_name = (
             workload.invoke_client(self, seconds=0, endpoints=initial_names)["count"] if initial_names else 0
         )
-        outputs = self.account.get_outputs(CLUSTER_STACK_NAME)
+        outputs = self.account.get_outputs(self.cluster_name)
         route53, zone, domain = self.account.client("route53"), outputs["HostedZoneId"], outputs["Domain"]
         self.facts.dns_rewrite = dns.probe_dns_rewrite(route53, zone, domain)
         records = list_domain_records(route53, zone, domain)

@@ -41,7 +41,12 @@ from scripts.aws_trial.observations import (
     TrialObservations,
 )
 from scripts.aws_trial.report import render_report
-from scripts.aws_trial.resources import KEYS_STACK_NAME, TrialResources
+from scripts.aws_trial.resources import (
+    KEYS_STACK_NAME,
+    SAM_STACK_NAME,
+    TrialResources,
+    find_default_role_conflict,
+)
 from scripts.aws_trial.subjects import kms_keys
 from scripts.aws_trial.subjects.descriptions import probe_descriptions
 from scripts.aws_trial.subjects.event_dates import probe_event_dates
@@ -52,6 +57,11 @@ from tests.support.processes.addresses import COMMAND_NETWORK, find_free_port
 DEVIATION_DIRECTORY = Path(__file__).parent / "otherwise"
 UPLOAD_BUCKET = "etcd-resize-000000000000-us-east-1"
 MEMBER_IDS = {"Member1/Instance": "i-1", "Member1/GreenInterface": "eni-1"}
+BUCKET_TEMPLATE = """
+Resources:
+  Bucket: {Type: AWS::S3::Bucket, DeletionPolicy: Retain, Properties: {VersioningConfiguration: {Status: Enabled}}}
+Outputs: {SourceBucket: {Value: !Ref Bucket}}
+"""
 CLUSTER_TEMPLATE = """
 Parameters: {ClusterSize: {Type: String, Default: '1'}}
 Resources: {Handle: {Type: AWS::CloudFormation::WaitConditionHandle}}
@@ -93,9 +103,20 @@ def list_resources(account: TrialAccount) -> list[str]:
     )
 
 
+def list_sam_uploads(account: TrialAccount) -> list[str]:
+    """Return the key of each version and each delete marker in sam's own bucket."""
+    if not (bucket := account.get_outputs(SAM_STACK_NAME).get("SourceBucket")):
+        return []
+    listing = account.client("s3").list_object_versions(Bucket=bucket)
+    return sorted(entry["Key"] for entry in (*listing.get("Versions", ()), *listing.get("DeleteMarkers", ())))
+
+
 @pytest.fixture
 def remaining(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Return a list that receives the resources that a trial has added to the account and left there."""
+    """Return a list that receives the resources that a trial has added to the account and left there.
+
+    sam's own stack and bucket may stay, but the files in that bucket count.
+    """
     names, run = ["the trial has not ended"], Trial.run
 
     def run_and_list_resources(trial: Trial) -> None:
@@ -103,7 +124,9 @@ def remaining(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         try:
             run(trial)
         finally:
-            names[:] = [name for name in list_resources(trial.account) if name not in before]
+            added = [name for name in list_resources(trial.account) if name not in before]
+            names[:] = [name for name in added if not name.startswith(SAM_STACK_NAME)]
+            names.extend(list_sam_uploads(trial.account))
 
     monkeypatch.setattr(Trial, "run", run_and_list_resources)
     return names
@@ -124,7 +147,11 @@ def test_trial_skips_what_a_restricted_account_forbids(tmp_path: Path, remaining
     status = run_trial(tmp_path, "--account", "restricted")
     text = (tmp_path / "page.md").read_text(encoding="utf-8")
     assert status == 0, text
-    assert re.findall(r"^Skipped (.*?):", text, re.MULTILINE) == [Probe.THREE_MEMBERS, Probe.OTHER_REGION]
+    assert re.findall(r"^Skipped (.*?):", text, re.MULTILINE) == [
+        Probe.README_ROUTE,
+        Probe.THREE_MEMBERS,
+        Probe.OTHER_REGION,
+    ]
     assert remaining == []
 
 
@@ -156,8 +183,9 @@ def test_trial_cleans_up_after_a_failed_deployment(
 ) -> None:
     monkeypatch.setitem(PROFILES, "failing", {"launch-fails": "Member1"})
     assert run_trial(tmp_path, "--account", "failing") == 1
-    assert "Deleted the bucket trial-etcd-snapshots-" in capfd.readouterr().out
-    assert "`deploy` exited with 1" in (tmp_path / "page.md").read_text(encoding="utf-8")
+    output = "".join(capfd.readouterr())
+    assert "`sam deploy` failed" in output
+    assert "Deleted the bucket etcd-trial-" in output
     assert remaining == []
 
 
@@ -188,6 +216,55 @@ def test_cleanup_keeps_what_others_use_and_continues_after_an_error(account: Tri
         TrialResources(account, print)
     assert resources.delete_all() == ["the stack trial-etcd-probes"]
     assert list_resources(account) == sorted([*before, "trial-etcd-probes"])
+
+
+def create_bucket_stack(account: TrialAccount, name: str) -> str:
+    """Create a stack that retains its bucket, and return the name of that bucket."""
+    account.client("cloudformation").create_stack(StackName=name, TemplateBody=BUCKET_TEMPLATE)
+    account.wait_for_stack_operation(name)
+    return account.get_outputs(name)["SourceBucket"]
+
+
+@pytest.mark.long
+@pytest.mark.stack
+def test_cleanup_removes_only_its_own_files_and_notices_an_idle_purge(
+    account: TrialAccount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    account.cluster_name = "etcd-trial-1"
+    earlier_bucket = create_bucket_stack(account, account.cluster_name)
+    account.delete_stack(account.cluster_name)
+
+    sam_bucket = create_bucket_stack(account, SAM_STACK_NAME)
+    for key in ("etcd-trial-1/code", "etcd-trial-1/code", "etcd-trial-12/code", "code"):
+        account.client("s3").put_object(Bucket=sam_bucket, Key=key, Body=b"")
+
+    run_command = mock.Mock(return_value=(0, ""))
+    monkeypatch.setattr(account, "run_command", run_command)
+    assert TrialResources(account, print, "etcd").delete_all() == []
+    run_command.assert_not_called()
+
+    resources = TrialResources(account, print, "etcd")
+    bucket = create_bucket_stack(account, account.cluster_name)
+    assert resources.delete_all() == []
+
+    run_command.assert_called_with("purge", "--yes", bucket)
+    assert resources.purge_failures == [f"{bucket} is left"]
+    assert list_resources(account) == sorted([earlier_bucket, sam_bucket, SAM_STACK_NAME])
+    assert list_sam_uploads(account) == ["code", "etcd-trial-12/code"]
+
+
+@pytest.mark.long
+@pytest.mark.stack
+def test_trial_leaves_the_default_role_to_the_accounts_own_stacks(account: TrialAccount) -> None:
+    resources = TrialResources(account, print, "etcd")
+    elsewhere = account.client("cloudformation", "eu-west-1")
+    elsewhere.create_stack(StackName="etcdprod", TemplateBody=CLUSTER_TEMPLATE)
+
+    with pytest.raises(PlaygroundError, match="Nothing was created, because the account has a stack"):
+        resources.record_initial_state()
+
+    account.client("iam").create_role(RoleName="etcd-resize-etcd", AssumeRolePolicyDocument="{}")
+    assert find_default_role_conflict(account) == "the account has the default role already"
 
 
 @pytest.mark.long
@@ -476,6 +553,13 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
                 ("UPDATE_COMPLETE", {**MEMBER_IDS, "Member1/Instance": "i-2"}),
                 ("the change set is in FAILED", MEMBER_IDS),
             )
+        ),
+        (TrialObservations(purge_failures=[]), TrialObservations(purge_failures=["a is left"])),
+        (TrialObservations(found_root_volumes=[True]), TrialObservations(found_root_volumes=[True, False])),
+        (TrialObservations(found_parent_ids=[True]), TrialObservations(found_parent_ids=[True, False])),
+        (
+            TrialObservations(peak_size=3, sizes_deployed_with_sam=[1, 3]),
+            TrialObservations(peak_size=3, sizes_deployed_with_sam=[1, 1]),
         ),
         (TrialObservations(retained_network_fields=[]), TrialObservations(retained_network_fields=["VpcId"])),
     ],

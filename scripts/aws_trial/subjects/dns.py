@@ -12,7 +12,7 @@ from etcd_resize.aws.queries import build_change_batch, list_domain_records
 from etcd_resize.planning.network.dns import NEGATIVE_TTL_SECONDS, PROPAGATION_SECONDS
 from scripts.aws_trial.checks import CheckResult, measure_change_durations
 from scripts.aws_trial.context import TRIAL_DIR, TrialContext
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, TrialObservations
+from scripts.aws_trial.observations import TrialObservations
 from scripts.aws_trial.resources import OTHER_VPC_STACK_NAME
 
 RECORDS_PER_MEMBER = 4
@@ -46,7 +46,7 @@ def probe_manual_zone_association(trial: TrialContext) -> None:
         trial.account.client("route53"),
         trial.account.get_outputs(OTHER_VPC_STACK_NAME)["VpcId"],
     )
-    zone = trial.account.get_outputs(CLUSTER_STACK_NAME)["HostedZoneId"]
+    zone = trial.account.get_outputs(trial.cluster_name)["HostedZoneId"]
     route53.associate_vpc_with_hosted_zone(
         HostedZoneId=zone, VPC={"VPCRegion": trial.account.region, "VPCId": vpc_id}
     )

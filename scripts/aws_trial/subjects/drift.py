@@ -10,7 +10,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from scripts.aws_trial.account import PROGRESS_INTERVAL_SECONDS
 from scripts.aws_trial.context import TrialContext
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE
+from scripts.aws_trial.observations import STACK_RESOURCE_TYPE
 
 
 def delete_stack_resources_to_cause_drift(trial: TrialContext) -> list[str]:
@@ -19,7 +19,7 @@ def delete_stack_resources_to_cause_drift(trial: TrialContext) -> list[str]:
     The stack can still be deleted without these resources.
     """
     physical_ids, functions, route53 = (
-        trial.account.get_physical_ids(CLUSTER_STACK_NAME),
+        trial.account.get_physical_ids(trial.cluster_name),
         trial.account.client("lambda"),
         trial.account.client("route53"),
     )
@@ -50,7 +50,7 @@ def detect_and_repair_deletions(trial: TrialContext, deleted: Sequence[str]) -> 
     """Record whether the deleted resources are detected, run ``etcd-resize repair``, and record the outcome."""
 
     def list_problem_messages() -> list[str]:
-        stack = get_cluster_stack(trial.account, CLUSTER_STACK_NAME)
+        stack = get_cluster_stack(trial.account, trial.cluster_name)
         return [
             problem.text
             for problem in resource_inventory.take_inventory(trial.account, stack).list_problems(stack.status)
@@ -62,13 +62,13 @@ def detect_and_repair_deletions(trial: TrialContext, deleted: Sequence[str]) -> 
         return not trial.facts.undetected_deletions
 
     poll_until(are_deletions_detected, PROGRESS_INTERVAL_SECONDS)
-    earlier_events = {*trial.account.collect_events(CLUSTER_STACK_NAME)}
+    earlier_events = {*trial.account.collect_events(trial.cluster_name)}
     trial.account.run_command("repair", "--yes")
     events = [
-        event for event in trial.account.collect_events(CLUSTER_STACK_NAME) if event not in earlier_events
+        event for event in trial.account.collect_events(trial.cluster_name) if event not in earlier_events
     ]
     first_update_events = takewhile(
-        lambda event: (event.logical_id, event.status) != (CLUSTER_STACK_NAME, "UPDATE_COMPLETE"), events
+        lambda event: (event.logical_id, event.status) != (trial.cluster_name, "UPDATE_COMPLETE"), events
     )
     updated = {
         event.logical_id

@@ -10,7 +10,7 @@ from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize_cli.diagnosis.members import ADDRESS_FILTER
 from scripts.aws_trial.checks import CheckResult, check_list_is_empty
 from scripts.aws_trial.context import TrialContext
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, INSTANCE_RESOURCE_TYPE, TrialObservations
+from scripts.aws_trial.observations import INSTANCE_RESOURCE_TYPE, TrialObservations
 
 DEFAULT_VOLUME_GIB = 20
 """The default of ``VolumeSize`` in template.yaml."""
@@ -21,7 +21,7 @@ def record_instance_attributes_and_volumes(trial: TrialContext) -> None:
     ec2 = trial.account.client("ec2")
     status = {
         event.physical_id: event.status
-        for event in trial.account.collect_events(CLUSTER_STACK_NAME)
+        for event in trial.account.collect_events(trial.cluster_name)
         if event.resource_type == INSTANCE_RESOURCE_TYPE
     }
     for instance in [
@@ -41,12 +41,14 @@ def record_instance_attributes_and_volumes(trial: TrialContext) -> None:
         attached = [{"Name": "attachment.instance-id", "Values": [instance]}]
         volumes = ec2.describe_volumes(Filters=attached)["Volumes"]
         trial.facts.volumes += [(volume["Size"], volume["Encrypted"]) for volume in volumes]
+        devices = {attachment["Device"] for volume in volumes for attachment in volume["Attachments"]}
+        trial.facts.found_root_volumes.append(described["RootDeviceName"] in devices)
 
 
 def probe_ec2_responses_for_terminated_instances(trial: TrialContext) -> None:
     """Record how EC2 describes each terminated instance, and whether it allows disabling its stop protection."""
     ec2 = trial.account.client("ec2")
-    for event in trial.account.collect_events(CLUSTER_STACK_NAME):
+    for event in trial.account.collect_events(trial.cluster_name):
         if (event.resource_type, event.status) == (INSTANCE_RESOURCE_TYPE, "DELETE_COMPLETE"):
             results = []
             try:
@@ -69,6 +71,11 @@ def check_volume_size_and_encryption(facts: TrialObservations) -> CheckResult | 
     return (set(facts.volumes) == {(DEFAULT_VOLUME_GIB, True)}, details) if facts.volumes else None
 
 
+def check_root_volumes_found(facts: TrialObservations) -> CheckResult | None:
+    found = facts.found_root_volumes
+    return (all(found), f"{sum(found)} of {len(found)}") if found else None
+
+
 def check_termination_protection(facts: TrialObservations) -> CheckResult | None:
     return (
         (all(facts.protected), f"{sum(facts.protected)} of {len(facts.protected)}")
@@ -88,7 +95,7 @@ def check_terminated_instances_visible(facts: TrialObservations) -> CheckResult 
 
 def check_instances_tagged_with_nested_stack_name(facts: TrialObservations) -> CheckResult | None:
     tags = facts.stack_name_tags
-    held = all(re.fullmatch(rf"{CLUSTER_STACK_NAME}-Member\d-\w+", tag) for tag in tags)
+    held = all(re.fullmatch(rf"{facts.cluster_name}-Member\d-\w+", tag) for tag in tags)
     return (held, ", ".join(tag or "no tag" for tag in tags)) if tags else None
 
 

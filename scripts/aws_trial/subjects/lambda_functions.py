@@ -68,7 +68,7 @@ def probe_lambda_sandbox(lambda_: Any, function: str) -> tuple[str, bool]:
 
 def measure_cold_and_warm_start_times(trial: TrialContext) -> None:
     """Record the response times of the proxy function for cold and warm starts."""
-    members = create_proxy_client()
+    members = create_proxy_client(trial.cluster_name)
 
     def time_invocation(_: int) -> float:
         begin = time.monotonic()

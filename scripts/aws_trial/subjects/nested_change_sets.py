@@ -19,7 +19,7 @@ from playground.client.account import PlaygroundError
 from scripts.aws_trial.account import TrialAccount
 from scripts.aws_trial.checks import CheckResult
 from scripts.aws_trial.context import TrialContext
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, NestedChangeSetRecord, TrialObservations
+from scripts.aws_trial.observations import NestedChangeSetRecord, TrialObservations
 
 CHANGED_PARAMETER = "StabilizationSeconds"
 """A parameter that replaces no member, but updates the resource ``Settings``, which returns the markers."""
@@ -42,18 +42,18 @@ def probe_nested_change_set(trial: TrialContext) -> None:
 
 def _read_member_ids(account: TrialAccount) -> dict[str, str]:
     """Return the IDs of the members' instances and network interfaces, by their path in the stack."""
-    physical_ids = account.get_physical_ids(CLUSTER_STACK_NAME)
+    physical_ids = account.get_physical_ids(account.cluster_name)
     return {path: value for path, value in physical_ids.items() if path.endswith(("/Instance", "Interface"))}
 
 
 def _create_change_set(account: TrialAccount) -> str:
     """Create the change set, and return its ID. Raise PlaygroundError if CloudFormation refuses it."""
     client = account.client("cloudformation")
-    parameters = account.get_stack_parameters(CLUSTER_STACK_NAME)
+    parameters = account.get_stack_parameters(account.cluster_name)
     change = {CHANGED_PARAMETER: str(int(parameters[CHANGED_PARAMETER]) + 1)}
 
     change_set: str = client.create_change_set(
-        StackName=CLUSTER_STACK_NAME,
+        StackName=account.cluster_name,
         ChangeSetName="with-nested-stacks",
         IncludeNestedStacks=True,
         UsePreviousTemplate=True,
@@ -75,13 +75,13 @@ def _create_change_set(account: TrialAccount) -> str:
 
 def _execute_change_set(account: TrialAccount, change_set: str) -> str:
     """Execute a change set, and return the stack's final status, with the reason of a failure."""
-    watcher = StackWatcher(account, get_stack(account, CLUSTER_STACK_NAME))
+    watcher = StackWatcher(account, get_stack(account, account.cluster_name))
     account.client("cloudformation").execute_change_set(ChangeSetName=change_set)
 
     status = watcher.wait_for_completion()
     if status == StackStatus.UPDATE_COMPLETE:
         return status
-    return f"{status}: {account.get_failure_reason(CLUSTER_STACK_NAME)}"
+    return f"{status}: {account.get_failure_reason(account.cluster_name)}"
 
 
 def check_green_member_keeps_its_instance(facts: TrialObservations) -> CheckResult | None:

@@ -14,7 +14,7 @@ from etcd_resize_cli.deployment.release_template import get_parameter_defaults
 from scripts.aws_trial.capacity import MIN_CONCURRENCY
 from scripts.aws_trial.checks import CheckResult
 from scripts.aws_trial.context import TrialContext
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, TrialObservations
+from scripts.aws_trial.observations import TrialObservations
 from scripts.aws_trial.subjects.ec2_instances import DEFAULT_VOLUME_GIB
 
 ONE_VCPU_MEMORY_MIB = 2048
@@ -41,7 +41,7 @@ def observe_quota_and_image_size(trial: TrialContext) -> None:
     ]
     trial.facts.limits = int(quota["Quota"]["Value"]), Instances().describe_image(image).size
     demand = Demand(trial.layout.instance_type, trial.layout.peak_size, trial.layout.peak_size, ())
-    trial.facts.usage = read_vcpu_quota_usage(trial.account, CLUSTER_STACK_NAME, demand)
+    trial.facts.usage = read_vcpu_quota_usage(trial.account, trial.cluster_name, demand)
 
 
 def check_quota_and_image_size(facts: TrialObservations) -> CheckResult | None:

@@ -16,7 +16,7 @@ from etcd_resize.model.formats.s3_uris import parse_s3_uri
 from etcd_resize.model.recovery.snapshot_names import format_name_prefix
 from scripts.aws_trial.checks import CheckResult
 from scripts.aws_trial.context import TrialContext, create_proxy_client
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, Probe, TrialObservations
+from scripts.aws_trial.observations import Probe, TrialObservations
 from scripts.aws_trial.subjects import workload
 from scripts.aws_trial.subjects.permissions import UPLOADED_KEY
 from scripts.aws_trial.subjects.workload import WRITE_BATCH_SECONDS
@@ -71,9 +71,9 @@ def _measure_snapshot_throughput(trial: TrialContext) -> None:
 
     The proxy function is invoked directly, so that the time includes neither the command nor a cold start.
     """
-    cluster = trial.account.get_stack_parameters(CLUSTER_STACK_NAME)["ClusterName"]
-    endpoints = trial.account.get_outputs(CLUSTER_STACK_NAME)["ClientEndpoints"].split(",")
-    gateway = create_proxy_client().connect(endpoints, trial.client_credentials, None)
+    cluster = trial.account.get_stack_parameters(trial.cluster_name)["ClusterName"]
+    endpoints = trial.account.get_outputs(trial.cluster_name)["ClientEndpoints"].split(",")
+    gateway = create_proxy_client(trial.cluster_name).connect(endpoints, trial.client_credentials, None)
     try:
         source, begin = gateway.view().voters[0], time.monotonic()
         uri = gateway.copy(cluster, format_name_prefix(time.time(), last=False), source, comparable=False)
@@ -88,7 +88,7 @@ def _measure_snapshot_throughput(trial: TrialContext) -> None:
 
 def _run_snapshot_check(trial: TrialContext) -> None:
     """Run ``etcd-resize snapshot --check``, and record the result and the memory size of its Lambda function."""
-    function = trial.account.get_physical_ids(CLUSTER_STACK_NAME)["Watch/SnapshotCheck"]
+    function = trial.account.get_physical_ids(trial.cluster_name)["Watch/SnapshotCheck"]
     configuration = trial.account.client("lambda").get_function_configuration(FunctionName=function)
     trial.facts.check_memory_mb = configuration["MemorySize"]
     trial.facts.snapshot_check = trial.account.run_command("snapshot", "--check")

@@ -9,13 +9,14 @@ from typing import Any
 
 from botocore.exceptions import ClientError, WaiterError
 
+from etcd_resize.aws import paginate
 from etcd_resize.cloudformation.properties import CLUSTER_RESOURCE_TYPE
 from etcd_resize_cli.cloud.cloudformation.stack_failures import find_validation_failures
 from playground.client.account import PlaygroundError
 from scripts.aws_trial.checks import CheckResult, check_list_is_empty
 from scripts.aws_trial.client import NOECHO_VALUE
 from scripts.aws_trial.context import CLIENT_TEMPLATE, TrialContext
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, STACK_RESOURCE_TYPE, TrialObservations
+from scripts.aws_trial.observations import STACK_RESOURCE_TYPE, TrialObservations
 from scripts.aws_trial.resources import CLIENT_STACK_NAME
 from scripts.aws_trial.subjects import workload
 
@@ -45,18 +46,40 @@ def probe_express_mode(trial: TrialContext) -> None:
 
     In this mode, CloudFormation does not wait for resources to become ready or to disappear.
     """
-    earlier_events, failures = {*trial.account.collect_events(CLUSTER_STACK_NAME)}, []
+    earlier_events, failures = {*trial.account.collect_events(trial.cluster_name)}, []
     try:
         trial.replace_members_with_sam("--express")
         if (count := workload.count_keys(trial)) != trial.facts.keys_found:
             failures.append(f"{count} of {trial.facts.keys_found} keys are left")
     except PlaygroundError as error:
         failures.append(str(error))
-    trial.account.wait_for_stack_operation(CLUSTER_STACK_NAME)
-    trial.express_events = {*trial.account.collect_events(CLUSTER_STACK_NAME)} - earlier_events
+    trial.account.wait_for_stack_operation(trial.cluster_name)
+    trial.express_events = {*trial.account.collect_events(trial.cluster_name)} - earlier_events
     trial.facts.express_failures = failures + sorted(
         {f"{event.logical_id}: {event.reason}" for event in trial.express_events if "FAILED" in event.status}
     )
+
+
+def record_parents_of_deleted_stacks(trial: TrialContext) -> None:
+    """Record whether ListStacks still names the parent of each stack that the deleted cluster had nested."""
+    parent_ids = {
+        event.physical_id: event.stack
+        for event in trial.resources.collect_events(trial.cluster_name)
+        if event.resource_type == STACK_RESOURCE_TYPE and event.physical_id != event.stack
+    }
+
+    client = trial.account.client("cloudformation")
+    summaries = paginate(client, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_COMPLETE"])
+    trial.facts.found_parent_ids = [
+        summary.get("ParentId") == parent_ids[summary["StackId"]]
+        for summary in summaries
+        if summary["StackId"] in parent_ids
+    ]
+
+
+def check_deleted_stacks_keep_parent_id(facts: TrialObservations) -> CheckResult | None:
+    found = facts.found_parent_ids
+    return (all(found), f"{sum(found)} of {len(found)}") if found else None
 
 
 def try_resource_type_change(trial: TrialContext) -> None:

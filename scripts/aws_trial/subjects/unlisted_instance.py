@@ -14,7 +14,6 @@ from scripts.aws_trial.account import PROGRESS_INTERVAL_SECONDS
 from scripts.aws_trial.checks import CheckResult, check_response_contains
 from scripts.aws_trial.context import TRIAL_DIR, TrialContext
 from scripts.aws_trial.observations import Probe, TrialObservations
-from scripts.aws_trial.resources import INSTANCE_STACK_NAME
 
 UNLISTED_TIMEOUT_SECONDS = 90 * 60.0
 """How long after its termination the trial waits for EC2 to drop an instance, which usually takes an hour."""
@@ -28,11 +27,11 @@ def start_unlisted_instance_probe(trial: TrialContext, role_arn: str, vpc: str, 
     """
     _create_instance_stack(trial, role_arn, vpc, subnet)
 
-    ec2, ids = trial.account.client("ec2"), trial.account.get_physical_ids(INSTANCE_STACK_NAME)
+    ec2, ids = trial.account.client("ec2"), trial.account.get_physical_ids(trial.resources.instance_stack)
     try:
         ec2.terminate_instances(InstanceIds=[ids["Instance"]])
     except ClientError:  # The cluster needs the vCPUs of this instance.
-        trial.account.delete_stack(INSTANCE_STACK_NAME)
+        trial.account.delete_stack(trial.resources.instance_stack)
         raise
     trial.terminated_instance = ids["Instance"], time.monotonic()
 
@@ -56,7 +55,7 @@ def _create_instance_stack(trial: TrialContext, role_arn: str, vpc: str, subnet:
 
     try:
         trial.account.create_stack(
-            INSTANCE_STACK_NAME, TRIAL_DIR / "instance.yaml", parameters, RoleARN=role_arn
+            trial.resources.instance_stack, TRIAL_DIR / "instance.yaml", parameters, RoleARN=role_arn
         )
     except PlaygroundError as error:
         trial.facts.launch_with_volume_key = str(error)
@@ -81,9 +80,9 @@ def finish_unlisted_instance_probe(trial: TrialContext) -> None:
             f"EC2 still listed it after {UNLISTED_TIMEOUT_SECONDS / 60:.0f} minutes",
         )
         return
-    status = trial.account.delete_stack(INSTANCE_STACK_NAME)
+    status = trial.account.delete_stack(trial.resources.instance_stack)
     trial.facts.unlisted_instance_deletion = (
-        f"{status} {trial.account.get_failure_reason(INSTANCE_STACK_NAME)}"
+        f"{status} {trial.account.get_failure_reason(trial.resources.instance_stack)}"
     )
 
 

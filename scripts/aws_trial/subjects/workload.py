@@ -12,7 +12,7 @@ from playground.client.account import PlaygroundError
 from playground.host.threads import StoppableThread
 from scripts.aws_trial.checks import CheckResult, check_list_is_empty
 from scripts.aws_trial.context import TrialContext
-from scripts.aws_trial.observations import CLUSTER_STACK_NAME, TrialObservations
+from scripts.aws_trial.observations import TrialObservations
 from scripts.aws_trial.resources import CLIENT_STACK_NAME
 
 WRITE_BATCH_SECONDS = 10
@@ -24,7 +24,7 @@ USER_COMMANDS = ("role", "deploy", "resize", "logs", "snapshot", "restore", "del
 
 def invoke_client(trial: TrialContext, endpoints: Sequence[str] = (), **event: object) -> dict[str, Any]:
     """Invoke the function of client.py. By default, it connects to the endpoints in the stack's outputs."""
-    endpoints = endpoints or trial.account.get_outputs(CLUSTER_STACK_NAME)["ClientEndpoints"].split(",")
+    endpoints = endpoints or trial.account.get_outputs(trial.cluster_name)["ClientEndpoints"].split(",")
     credentials = trial.client_credentials
     bundle = f"{credentials.certificate}\n{credentials.key}\n{credentials.authority}"
     return trial.account.invoke_function(
