@@ -392,7 +392,7 @@ class ResizeStateMachine:
         numbers = AutomaticReplacement.parse(changes["AutomaticReplacement"]).members
         others = [voter for voter in etcd.voters if get_entry_number(voter.name) not in numbers]
         assert all(map(etcd.is_serving, others)), "the stack updates itself while another member is down"
-        self._run_update(changes)
+        self.deployer.has_own_update_failed = bool(self._run_update(changes))
 
     def _needs_repair(self) -> bool:
         """Return whether only ``repair`` can go on, which these sequences leave to the tests of recovery.
