@@ -89,7 +89,10 @@ def test_failed_module_is_kept_if_a_reboot_has_interrupted_its_stage(
 def test_errors_that_came_with_the_image_do_not_count(instance: FakeInstance) -> None:
     image_error = format_script_error("part-001")
     boot(instance, image_error)
+    # The first boot has not written the settings yet.
+    instance.run("mv", "settings", "settings.new")
     instance.run("sh", str(instance.folder / "save_boot_errors.sh"), "image")
+    instance.run("mv", "settings.new", "settings")
     assert fetch_status().boot_errors == ()
 
     boot(instance, image_error, image_error)
