@@ -281,8 +281,9 @@ def _write_values(
         names = _format_names(saved_parameters, saved_tags)
         try:
             changes = _format_changes(environment, saved_parameters, saved_tags)
-            writer.save_edits(environment, edits)
+            comment_notes = writer.save_edits(environment, edits)
             notes.append(f"Saved in {_describe_environment(environment)}: {changes}")
+            notes.extend(comment_notes)
             notes.extend(instructions.describe_overridden_values(environment, saved_parameters))
         except CommandError as error:
             warnings.append(f"Warning: this command could not save {names}: {error}")

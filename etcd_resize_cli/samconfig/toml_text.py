@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
+from collections import Counter
 from collections.abc import Sequence
 from difflib import SequenceMatcher
 from typing import Any
@@ -12,10 +14,26 @@ from tomlkit.items import Array, InlineTable, String
 
 from etcd_resize_cli.samconfig.values import UnquotedScalar
 
+_STRING_OR_COMMENT_PATTERN = re.compile(
+    r"""
+      "{3} (?: \\. | [^\\] )*? "{3,5}   # a multi-line basic string
+    | '{3} .*? '{3,5}                   # a multi-line literal string
+    | " (?: \\. | [^"\\] )* "           # a basic string
+    | ' [^']* '                         # a literal string
+    | (?P<comment> \# [^\r\n]* )
+    """,
+    re.DOTALL | re.VERBOSE,
+)
+
 
 def parse_document(text: str) -> dict[str, Any]:
     """Parse a TOML document, and keep the notation of its floats."""
     return tomllib.loads(text, parse_float=UnquotedScalar)
+
+
+def count_comments(text: str) -> Counter[str]:
+    """Return how often each comment occurs in a valid TOML document. A ``#`` in a string begins no comment."""
+    return Counter(comment.rstrip() for comment in _STRING_OR_COMMENT_PATTERN.findall(text) if comment)
 
 
 def replace_value(text: str, path: Sequence[str], items: list[object]) -> str:

@@ -18,7 +18,7 @@ import yaml
 from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import Table
 
-from etcd_resize.model.formats.text import decode_text, format_command
+from etcd_resize.model.formats.text import decode_text, escape_text, format_command
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.samconfig import toml_text, values
 from etcd_resize_cli.samconfig.files import (
@@ -191,11 +191,12 @@ def list_removed_keys(changes: Settings) -> list[str]:
     return [key for key, value in changes.items() if value == ""]
 
 
-def save_settings(file: Path, name: str, changes: Settings) -> None:
+def save_settings(file: Path, name: str, changes: Settings) -> list[str]:
     """Write settings into an environment of a TOML file, which need not exist. An empty string removes a setting.
 
-    The file is replaced atomically. Raise CommandError, and leave it unchanged, if its layout cannot be preserved, or
-    if the parameters or tags that it lacked have been added in the meantime.
+    The file is replaced atomically. Return a note for each comment that it has lost. Raise CommandError, and leave it
+    unchanged, if its layout cannot be preserved, or if the parameters or tags that it lacked have been added in the
+    meantime.
     """
 
     def add_settings(text: str) -> str:
@@ -209,7 +210,7 @@ def save_settings(file: Path, name: str, changes: Settings) -> None:
 
     with _lock_file(file):
         _require_missing_lists(file, name, changes)
-        _edit_file(file, add_settings, advice="leave out --save, and copy the settings")
+        return _edit_file(file, add_settings, advice="leave out --save, and copy the settings")
 
 
 def _require_missing_lists(file: Path, name: str, changes: Settings) -> None:
@@ -236,11 +237,12 @@ def lock_environment(environment: Environment) -> Iterator[Environment]:
         yield environments[environment.name]
 
 
-def save_edits(environment: Environment, edits: Sequence[tuple[str, list[object]]]) -> None:
+def save_edits(environment: Environment, edits: Sequence[tuple[str, list[object]]]) -> list[str]:
     """Give settings of an environment from ``lock_environment`` new lists, in the section from which sam reads them.
 
     ``edits`` holds the key and the whole list of a setting after each change of one name, so that each comment stays
-    beside its item. Raise CommandError, and leave the file unchanged, if it cannot be edited.
+    beside its item. Return a note for each comment that the file has lost. Raise CommandError, and leave the file
+    unchanged, if it cannot be edited.
     """
     if environment.file.suffix != ".toml":
         raise CommandError(f"{environment.file} is not a TOML file")
@@ -250,7 +252,7 @@ def save_edits(environment: Environment, edits: Sequence[tuple[str, list[object]
             text = _set_list(text, environment.name, environment.find_section(key), key, items)
         return text
 
-    _edit_file(environment.file, apply_edits, advice="edit it by hand")
+    return _edit_file(environment.file, apply_edits, advice="edit it by hand")
 
 
 def _set_list(text: str, name: str, section: str, key: str, items: list[object]) -> str:
@@ -294,8 +296,11 @@ def _lock_file(file: Path) -> Iterator[None]:
         yield
 
 
-def _edit_file(file: Path, edit: Callable[[str], str], *, advice: str) -> None:
-    """Apply ``edit`` to the text of a file, which need not exist. ``advice`` tells the user what to do instead."""
+def _edit_file(file: Path, edit: Callable[[str], str], *, advice: str) -> list[str]:
+    """Apply ``edit`` to the text of a file, which need not exist. Return a note for each comment that it has lost.
+
+    ``advice`` tells the user what to do if the file cannot be edited.
+    """
     path = file.resolve()
     try:
         content = path.read_bytes() if path.exists() else b""
@@ -322,6 +327,13 @@ def _edit_file(file: Path, edit: Callable[[str], str], *, advice: str) -> None:
         _replace_file(path, new_content)
     except OSError as error:
         raise CommandError(f"cannot write {file}: {error.strerror}") from error
+
+    # The placeholder is no comment of the user's.
+    old_text = original.replace("\r\n", "\n").replace(OVERRIDES_PLACEHOLDER, "")
+    lost_comments = toml_text.count_comments(old_text) - toml_text.count_comments(edited)
+    return [
+        f"Note: this comment was removed from {file}: {escape_text(comment)}" for comment in lost_comments
+    ]
 
 
 def _is_read_only(path: Path) -> bool:

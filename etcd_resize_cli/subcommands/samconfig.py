@@ -246,7 +246,7 @@ def _save_missing_settings(
     warnings = list(writer.describe_kept_settings(environment, settings)) if environment else []
     is_incomplete = bool(warnings)
     if changes:
-        writer.save_settings(file, name, changes)
+        warnings += writer.save_settings(file, name, changes)
         for section, saved in writer.group_by_section(changes).items():
             print_text(f"Saved in [{name}.{section}.parameters] of {file}: {', '.join(saved)}")
     elif warnings:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import fcntl
 import os
+import re
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -108,6 +109,46 @@ def test_empty_value_removes_the_last_tag_from_the_stack_and_the_file(
     assert cluster.stack.details["Tags"] == []
     assert FILE.read_text(encoding="utf-8") == f"{HEADER}{LISTED}tags = {after}\n"
     assert "Warning" not in output
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+@pytest.mark.parametrize(
+    ("settings", "lost_comments"),
+    [
+        (f'{LISTED}tags = [\n  "team=a", # old\n  "stage=b", # stays\n]\n', ["# old"]),
+        (f'{LISTED}tags = [\n  "team=a", # twice\n  "stage=b", # twice\n]\n', ["# twice"]),
+        (f'{LISTED}tags = [\n  # above\n  "team=a",\n  # below\n]\n', []),
+        (f'{LISTED}tags = [\n  "team=a", # Köln\'s\u202e\n]\n', ["# Köln's\\u202e"]),
+        (f'{LISTED}tags = ["team=a#1"] # stays\n', []),
+        (f'parameter_overrides.ClusterSize = 1 # odd\nparameter_overrides.VpcId = "{VPC}"\n', ["# odd"]),
+        (
+            (
+                "[default.deploy.parameters.parameter_overrides] # header\n"
+                f'# above\nClusterSize = 1 # odd\nVpcId = "{VPC}"\n# next table\n[x]\n'
+            ),
+            ["# header", "# above", "# odd"],
+        ),
+    ],
+)
+def test_each_comment_is_either_kept_or_printed(
+    cluster: SimulatedCluster, settings: str, lost_comments: list[str], line_end: str
+) -> None:
+    FILE.write_text(HEADER + settings, encoding="utf-8", newline=line_end)
+
+    output = run(cluster, "resize 2 --tag team=")
+
+    assert re.findall(r"this comment was removed from samconfig.toml: (.*)", output) == lost_comments
+    assert FILE.read_text(encoding="utf-8").count("# ") == settings.count("# ") - len(lost_comments)
+
+
+@pytest.mark.parametrize(
+    "string", ['"#"', "'#'", r'"\"#"', r'"#\\"', r"'#\'", '"""\n#"\\\n#""""', "'''\n#'\n#''''", '""']
+)
+def test_number_sign_in_a_string_begins_no_comment(string: str) -> None:
+    text = f"# it's first\na = {string} # the \"last\" one's\n"
+
+    assert toml_text.parse_document(text)
+    assert list(toml_text.count_comments(text)) == ["# it's first", '# the "last" one\'s']
 
 
 def test_removed_tag_is_not_taken_from_the_chosen_environment(cluster: SimulatedCluster) -> None:

@@ -374,6 +374,21 @@ def test_save_removes_the_bucket_from_the_global_section_too(run: Run, file_of_0
     assert "s3_bucket" not in parse_settings(file_of_0_20.read_text())
 
 
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+def test_save_prints_the_comment_of_a_removed_setting_but_not_the_shipped_list(
+    run: Run, file_of_0_20: Path, line_end: str
+) -> None:
+    text = re.sub(r"(?m)^s3_bucket = .*", r"\g<0>  # Ask Ada.", file_of_0_20.read_text())
+    file_of_0_20.write_text(text, newline=line_end)
+
+    status, _, notes = run("--save", role=DEFAULT_ROLE)
+
+    assert status == 0
+    assert writer.OVERRIDES_PLACEHOLDER in text
+    assert writer.OVERRIDES_PLACEHOLDER not in file_of_0_20.read_text()
+    assert re.findall(r"this comment was removed from .*?: (.*)", notes) == ["# Ask Ada."]
+
+
 def test_save_keeps_the_file_of_0_20_until_the_role_can_read_the_bucket_of_sam(
     run: Run, file_of_0_20: Path
 ) -> None:
