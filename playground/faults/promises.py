@@ -167,8 +167,8 @@ PROMISES = (
         ("half of the database ",),
     ),
     Promise(
-        "Automatic replacement replaces one dead member at a time. After a failure, it stays off until an update"
-        " succeeds.",
+        "Automatic replacement replaces one dead member at a time. If its update fails, it stays off until another"
+        " one succeeds.",
         ("nobody comes when ",),
     ),
     Promise(
@@ -260,16 +260,15 @@ def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str
     """
     by_version: dict[str, dict[str, Any]] = {}
     for run in results:
-        before = by_version.get(run["version"], {"faults": [], "seconds": 0.0, "once_failed": {}})
-        new_rows = [{**row, "commit": run["commit"]} for row in run["faults"]]
-        rows = {row["name"]: row for row in (*before["faults"], *new_rows)}
+        before = by_version.get(run["version"], {"faults": [], "seconds": 0.0, "once_failed": set()})
+        rows = {row["name"]: row for row in (*before["faults"], *run["faults"])}
         held = [row["held"] for row in rows.values()]
         by_version[run["version"]] = {
             "release": run["release"],
             "version": run["version"],
             "seconds": before["seconds"] + run["seconds"],
             "once_failed": before["once_failed"]
-            | {row["name"]: run["commit"] for row in new_rows if row["held"] is False},
+            | {row["name"] for row in run["faults"] if row["held"] is False},
             "held": held.count(True),
             "not_held": held.count(False),
             "skipped": held.count(None),
@@ -282,11 +281,10 @@ def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str
 def _describe_repeated_faults(run: dict[str, Any]) -> str:
     """Return a line that names the fault scenarios that failed in one run and passed in a later run.
 
-    The commits of both runs show whether a fix can explain the difference. Return an empty string if there are no
-    such scenarios.
+    Return an empty string if there are no such scenarios.
     """
     names = [
-        f"`{row['name']}` (failed at {run['once_failed'][row['name']]}, passed at {row['commit']})"
+        f"`{row['name']}`"
         for row in run["faults"]
         if row["held"] and row["name"] in run.get("once_failed", ())
     ]

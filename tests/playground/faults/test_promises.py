@@ -67,19 +67,14 @@ def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
     monkeypatch.setattr(promises, "PAGE_PATH", page)
     row = {"seconds": 2.0, "acked": 1, "lost": 0, "failed": 0, "held": True}
     rows = [{**row, "name": fault.name} for fault in FAULTS]
-    run = {"release": read_version(), "commit": "bbbbbbb", "version": "3.5.99", "seconds": 9.0}
-    first.write_text(
-        json.dumps({**run, "commit": "aaaaaaa", "faults": [{**rows[0], "held": False}, *rows[1:5]]})
-    )
+    run = {"release": read_version(), "version": "3.5.99", "seconds": 9.0}
+    first.write_text(json.dumps({**run, "faults": [{**rows[0], "held": False}, *rows[1:5]]}))
     second.write_text(json.dumps({**run, "faults": [rows[0], *rows[5:]]}))
     assert promises.main([str(first), str(second)]) == 0
     assert (
         f"etcd 3.5.99, {len(rows)} tests ran in 18 seconds: {len(rows)} passed, 0 failed" in page.read_text()
     )
-    assert (
-        f"Passed only when repeated: `{rows[0]['name']}` (failed at aaaaaaa, passed at bbbbbbb)."
-        in page.read_text()
-    )
+    assert f"Passed only when repeated: `{rows[0]['name']}`." in page.read_text()
     assert promises.main([str(second)]) == 1
     assert "run make faults" in capsys.readouterr().err
     second.write_text(json.dumps({**run, "release": "0.9.0", "faults": rows}))
@@ -96,7 +91,7 @@ def test_partial_run_replaces_only_the_rows_of_the_promises_that_it_covers(
     page, result = tmp_path / "promises.md", tmp_path / "result.json"
     monkeypatch.setattr(promises, "PAGE_PATH", page)
     rows = [{"name": fault.name, "acked": 1, "lost": 0, "failed": 0, "held": True} for fault in FAULTS]
-    run = {"release": "0.9.0", "commit": "aaaaaaa", "version": "3.5.99", "seconds": 9.0, "faults": rows}
+    run = {"release": "0.9.0", "version": "3.5.99", "seconds": 9.0, "faults": rows}
     page.write_text("\n".join(render_results_section(promises.merge_results_by_version([run]))))
     before = set(page.read_text().splitlines())
     s3_rows = [row for row in rows if str(row["name"]).startswith("S3 ")]
