@@ -94,18 +94,18 @@ def _find_sections(manual: Manual, words: str) -> Iterator[SectionMatch]:
 
 
 def _build_index_rows(manual: Manual) -> Iterator[tuple[str, ...]]:
-    """Yield a row for each section.
+    """Yield a row for each section of the users' pages.
 
     The labels of the links to a section are indexed with it, because they name its subject in other words, as "Take
     a backup" does for the page on snapshots.
     """
     labels_by_target: dict[tuple[str, str], set[str]] = defaultdict(set)
-    for path, page in manual.pages.items():
+    for path, page in manual.user_pages.items():
         labels_by_target[path, ""].add(get_topic(path))
         for label, target in list_links(path, page):
             labels_by_target[target].add(label)
 
-    for path, page in manual.pages.items():
+    for path, page in manual.user_pages.items():
         title = manual.get_title(path)
         for section in split_sections(page):
             heading = _strip_markup(section.heading)

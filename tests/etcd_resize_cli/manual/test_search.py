@@ -31,6 +31,7 @@ def list_found_paths(pages: dict[str, str], words: str) -> list[str]:
         ("tls renewal", "tls#renewal"),
         ("backup", "snapshots"),
         ("hanging", "stuck-deployment"),
+        ("set etcd flag", "etcd-options"),
     ],
 )
 def test_best_match_is_the_section_that_explains_the_word(
@@ -76,12 +77,24 @@ def test_python_without_sqlite_still_suggests_a_topic(
         ("third zone", "networks"),
         ("rename domain", "networks"),
         ("encrypted at rest", "security"),
+        ("own kms key", "replacing"),
+        ("own kms key", "snapshots"),
     ],
 )
 def test_question_finds_its_page(question: str, topic: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["help", *question.split()]) == 0
     found_topics = PRINTED_TOPIC_PATTERN.findall(capsys.readouterr().out)
     assert topic in [found.partition("#")[0] for found in found_topics]
+
+
+def test_pages_for_contributors_and_their_links_are_not_searched() -> None:
+    pages = {
+        "docs/contributing/design.md": "# Design\n\nA lease has [an expiry](../guides/keys.md).",
+        "docs/guides/keys.md": "# Keys\n\nA key can have a lease.",
+    }
+
+    assert list_found_paths(pages, "lease") == ["docs/guides/keys.md"]
+    assert list_found_paths(pages, "expiry") == []
 
 
 def test_heading_ranks_above_text() -> None:

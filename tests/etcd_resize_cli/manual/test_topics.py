@@ -8,7 +8,7 @@ import pytest
 
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.manual.topics import extract_section, load_manual
+from etcd_resize_cli.manual.topics import extract_section, get_topic, load_manual
 from etcd_resize_cli.subcommands import status as status_command
 from tests.support.checkout.doc_pages import read_command_blocks
 
@@ -24,6 +24,8 @@ from tests.support.checkout.doc_pages import read_command_blocks
         ("etcd-resize help repair", "## repair"),
         ("etcd-resize help client add", "### client add"),
         ("etcd-resize help lost quorum", "# Lost quorum"),
+        ("etcd-resize help design-aws#kms-keys", "## KMS keys"),
+        ("etcd-resize help docs/contributing/design-aws.md#kms-keys", "## KMS keys"),
     ],
 )
 def test_help_prints_a_topic_although_the_aws_profile_does_not_exist(
@@ -41,13 +43,17 @@ def test_documented_help_commands_print_a_page_and_a_section(capsys: pytest.Capt
         assert capsys.readouterr().out.splitlines()[0] == heading
 
 
-def test_list_has_a_topic_for_each_page_and_each_printed_link_is_a_topic(
+def test_list_has_a_topic_for_each_user_page_and_each_printed_link_is_a_topic(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     ((list_command, *_),) = read_command_blocks("docs/README.md")["Manual"]
     assert main(list_command.split()[1:]) == 0
     manual, topics = load_manual(), re.findall(r"(?m)^  (\S+)", capsys.readouterr().out)
-    assert {manual.resolve_topic(topic)[0] for topic in topics} == set(manual.pages)
+    listed_paths = {manual.resolve_topic(topic)[0] for topic in topics}
+    assert set(manual.pages) - listed_paths == {path for path in manual.pages if "/contributing/" in path}
+    assert len(listed_paths) < len(manual.pages), "the wheel must still get the contributors' pages"
+    assert len({get_topic(path) for path in manual.pages}) == len(manual.pages)
+
     links = {
         link for topic in topics for link in re.findall(r"\]\(help (\S+?)\)", manual.format_topic(topic))
     }
