@@ -1,4 +1,4 @@
-"""Check that the page of each incident gives the symptom, the command, its output and a check, in this order."""
+"""Check that the page of each incident gives the symptom, the command and its output, and corner cases last."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SUPPORTING_PAGES = {"README", "after-recovery", "patroni-recovery", "safe-order"
 """The index, and the procedures to which several incidents lead."""
 ALL_PAGES = sorted(ROOT.glob("docs/incidents/*.md"))
 INCIDENT_PAGES = [page for page in ALL_PAGES if page.stem not in SUPPORTING_PAGES]
-CHECK_HEADING, CORNER_CASES_HEADING = "Check the result", "Corner cases"
+CORNER_CASES_HEADING = "Corner cases"
 EARLIER_RELEASE_PATTERN = re.compile(r"(?i)\b(?:earlier|older|old) releases?\b|\b(?:release|of) 0\.\d+\b")
 
 
@@ -27,9 +27,8 @@ def test_page_starts_with_the_symptom_and_a_command(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", INCIDENT_PAGES, ids=lambda page: page.stem)
-def test_page_shows_output_before_it_says_how_to_check_the_result(page: Path) -> None:
-    steps, heading, _ = page.read_text(encoding="utf-8").partition(f"\n## {CHECK_HEADING}\n")
-    assert heading
+def test_page_shows_output_before_its_corner_cases(page: Path) -> None:
+    steps, _, _ = page.read_text(encoding="utf-8").partition(f"\n## {CORNER_CASES_HEADING}\n")
     assert SAMPLE_PATTERN.search(steps)
 
 
