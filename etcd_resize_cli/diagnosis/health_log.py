@@ -41,7 +41,7 @@ class Write:
 
 
 @dataclass(frozen=True)
-class Entry:
+class HealthEntry:
     """A check, an error or a missing check, or a run of similar ones. None means unknown."""
 
     kind: Literal["check", "error", "gap"]
@@ -57,7 +57,7 @@ class Entry:
     problems: tuple[str, ...] = ()
 
 
-def parse_events(events: Iterable[Mapping[str, Any]]) -> Iterator[Entry]:
+def parse_events(events: Iterable[Mapping[str, Any]]) -> Iterator[HealthEntry]:
     """Yield the checks and the errors in the log events that ``FILTER_PATTERN`` has selected."""
     pending_members: list[tuple[float, Mapping[str, Any]]] = []
     for event in events:
@@ -78,10 +78,12 @@ def parse_events(events: Iterable[Mapping[str, Any]]) -> Iterator[Entry]:
                 pending_members = [item for item in pending_members if item[1] not in members]
                 yield _build_check(at, figures, {member["member"]: member["seen"] for member in members})
         except (ValueError, LookupError, TypeError):
-            yield Entry("error", at, at, problems=(LOG_PREFIX_PATTERN.sub("", text).strip(),))
+            yield HealthEntry("error", at, at, problems=(LOG_PREFIX_PATTERN.sub("", text).strip(),))
 
 
-def _build_check(at: float, report: Mapping[str, Any], members: Mapping[str, Mapping[str, Any]]) -> Entry:
+def _build_check(
+    at: float, report: Mapping[str, Any], members: Mapping[str, Mapping[str, Any]]
+) -> HealthEntry:
     """Summarize the logged report of one check, and the figures of its members by name."""
     writes = [
         Write(member["write_seconds"], name, at)
@@ -96,7 +98,7 @@ def _build_check(at: float, report: Mapping[str, Any], members: Mapping[str, Map
         *report.get("warnings", ()),
     ]
 
-    return Entry(
+    return HealthEntry(
         "check",
         at,
         at,
@@ -114,7 +116,7 @@ def _find_slowest_write(writes: Sequence[Write | None]) -> Write | None:
     return max(filter(None, writes), key=lambda write: write.seconds, default=None)
 
 
-def insert_gaps(entries: Iterable[Entry], since: float, until: float) -> Iterator[Entry]:
+def insert_gaps(entries: Iterable[HealthEntry], since: float, until: float) -> Iterator[HealthEntry]:
     """Yield the entries from ``since`` on, and a gap wherever checks were due but none was logged."""
     due_at = since + CHECK_INTERVAL_SECONDS  # The schedule's phase is unknown, so this is the latest time.
     for entry in entries:
@@ -133,18 +135,18 @@ def insert_gaps(entries: Iterable[Entry], since: float, until: float) -> Iterato
         yield gap
 
 
-def _find_gap(due_at: float, now: float) -> Entry | None:
+def _find_gap(due_at: float, now: float) -> HealthEntry | None:
     """Return the checks from ``due_at`` on that are overdue at the time ``now``, if there are any."""
     count = int((now - due_at - MAX_DELAY_SECONDS) // CHECK_INTERVAL_SECONDS) + 1
     if count < 1:
         return None
-    return Entry("gap", due_at, due_at + (count - 1) * CHECK_INTERVAL_SECONDS, count)
+    return HealthEntry("gap", due_at, due_at + (count - 1) * CHECK_INTERVAL_SECONDS, count)
 
 
-def condense_entries(entries: Iterable[Entry], window_seconds: int) -> Iterator[Entry]:
+def condense_entries(entries: Iterable[HealthEntry], window_seconds: int) -> Iterator[HealthEntry]:
     """Merge each uninterrupted run of similar entries within a window, and yield the runs by their start."""
     for _, window in groupby(entries, key=lambda entry: entry.first_at // window_seconds):
-        runs: list[Entry] = []
+        runs: list[HealthEntry] = []
         open_runs: dict[object, int] = {}
         for entry in window:
             # Any check ends the run of other checks, whereas several errors can recur side by side.
@@ -159,12 +161,12 @@ def condense_entries(entries: Iterable[Entry], window_seconds: int) -> Iterator[
         yield from sorted(runs, key=lambda run: run.first_at)
 
 
-def _continues_run(entry: Entry, run: Entry) -> bool:
+def _continues_run(entry: HealthEntry, run: HealthEntry) -> bool:
     is_adjacent = entry.first_at - run.last_at < CHECK_INTERVAL_SECONDS + MAX_DELAY_SECONDS
     return is_adjacent and _summarize_condition(entry) == _summarize_condition(run)
 
 
-def _summarize_condition(entry: Entry) -> tuple[object, ...]:
+def _summarize_condition(entry: HealthEntry) -> tuple[object, ...]:
     """Return what similar entries have in common. The numbers in a problem can change with each check."""
     write = entry.slowest_write
     slowness = bisect(SLOW_WRITE_SECONDS, write.seconds) if write else None
@@ -172,7 +174,7 @@ def _summarize_condition(entry: Entry) -> tuple[object, ...]:
     return entry.kind, entry.leader, entry.healthy_members, entry.members, slowness, problems
 
 
-def _extend_run(run: Entry, entry: Entry) -> Entry:
+def _extend_run(run: HealthEntry, entry: HealthEntry) -> HealthEntry:
     """Add an entry to a run, which keeps the slowest write, the largest database and its first problems."""
     return replace(
         run,

@@ -13,7 +13,7 @@ from etcd_resize_cli.cloud.cloudformation.stacks import Stack
 from etcd_resize_cli.cloud.functions.function_logs import stream_log_events
 from etcd_resize_cli.cloud.session.account import Account
 from etcd_resize_cli.diagnosis import health_log
-from etcd_resize_cli.diagnosis.health_log import Entry
+from etcd_resize_cli.diagnosis.health_log import HealthEntry
 from etcd_resize_cli.terminal.formatting import format_count, format_size
 from etcd_resize_cli.terminal.output import print_text, print_to_stderr
 
@@ -57,7 +57,7 @@ def print_health_checks(account: Account, stack: Stack, since: float, until: flo
         print_to_stderr(f"LogRetentionDays keeps the checks for only {format_count(int(kept_days), 'day')}.")
 
 
-def _print_json(entries: Iterable[Entry]) -> None:
+def _print_json(entries: Iterable[HealthEntry]) -> None:
     """Print a JSON list without holding it in memory. After an error, the list stays incomplete."""
     is_first = True
     for entry in entries:
@@ -67,7 +67,7 @@ def _print_json(entries: Iterable[Entry]) -> None:
     print_text("[]" if is_first else "\n]")
 
 
-def _build_document(entry: Entry) -> dict[str, Any]:
+def _build_document(entry: HealthEntry) -> dict[str, Any]:
     """Return the JSON object of an entry."""
     write = entry.slowest_write
     return {
@@ -91,7 +91,7 @@ def _format_iso_time(seconds: float) -> str:
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
-def _print_table(entries: Iterable[Entry], stack: Stack, *, is_condensed: bool) -> None:
+def _print_table(entries: Iterable[HealthEntry], stack: Stack, *, is_condensed: bool) -> None:
     """Print a line for each entry. The widths are fixed, because the later entries are not known yet."""
     name_width = len(f"{stack.cluster_name}-10")
     widths = {
@@ -114,7 +114,7 @@ def _print_table(entries: Iterable[Entry], stack: Stack, *, is_condensed: bool) 
         print_text(format_line(_format_cells(entry)))
 
 
-def _format_cells(entry: Entry) -> dict[str, str]:
+def _format_cells(entry: HealthEntry) -> dict[str, str]:
     """Return the cells of an entry by the titles of their columns. Times are local, like those of ``--since``."""
     slowest_write = "-"
     if write := entry.slowest_write:
@@ -133,7 +133,7 @@ def _format_cells(entry: Entry) -> dict[str, str]:
     }
 
 
-def _describe_problems(entry: Entry) -> str:
+def _describe_problems(entry: HealthEntry) -> str:
     if entry.kind == "gap":
         return f"the log has no check for {format_count(entry.count, 'minute')}"
     if entry.kind == "error":
