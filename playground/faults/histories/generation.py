@@ -114,7 +114,7 @@ def generate_history(seed: int) -> History:
         if isinstance(main_change, changes.Resize) and not has_fault:
             size = main_change.compute_size(size)
 
-    enlargement = Random(f"enlargement {seed}")  # noqa: S311
+    enlargement = Random(f"enlargement {seed}")  # noqa: S311 - the history must be repeatable
     if enlargement.random() < ENLARGEMENT_PROBABILITY:
         steps[enlargement.randrange(STEP_COUNT - 1)] = _draw_enlargement(enlargement, initial_size)
 

@@ -11,6 +11,7 @@ from tests.support.fakes.builders import events
 from tests.support.fakes.stacks.cloudformation import get_entry_identity, get_entry_instance
 from tests.support.fakes.stacks.stack import FakeStack
 from tests.support.fakes.stacks.template_edits import CLEANUP, ROLLBACK_CLEANUP, TemplateEditor
+from tests.support.fakes.stacks.unapplied_values import leave_values_unapplied
 
 
 @pytest.fixture(params=["whole", "joined"])
@@ -18,7 +19,8 @@ def world(request: pytest.FixtureRequest) -> FakeStack:
     """Return a cluster whose settings have changed since its members were launched."""
     world = FakeStack(existing={"old": "10.9.0.1"} if request.param == "joined" else {})
     world.resize(2)
-    world.resize(2, InstanceType="t4g.large")
+    with leave_values_unapplied():
+        world.resize(2, InstanceType="t4g.large")
     return world
 
 
