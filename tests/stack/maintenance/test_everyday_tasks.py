@@ -68,7 +68,7 @@ def test_development_cluster_is_created_from_the_clone_of_production(
     save_step, create_step = read_command_blocks("docs/guides/environments.md")[
         "A cheap cluster for development"
     ]
-    (cheap_parameters,) = read_code_samples("docs/guides/environments.md", "toml")
+    cheap_parameters, _ = read_code_samples("docs/guides/environments.md", "toml")
     development = new_world(playground, "etcd-dev")
     before = playground.get_stack_parameters(production.stack), production.fingerprint_machines()
 
