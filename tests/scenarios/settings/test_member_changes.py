@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_resize.cloudformation.properties import SETTINGS_RESOURCE_TYPE
 from etcd_resize.errors import Forbidden
 from etcd_resize.model.aws.instances import InstanceSize
 from etcd_resize.model.records import REPLACING, RecoveryRecord
@@ -148,6 +149,24 @@ def test_failure_without_rollback_is_noticed_after_a_rollback_has_stranded_a_mem
     machine.update_stack({"EtcdVersion": "3.7.4", "Members": "green"}, [At("Cluster", LoseResponse())])
 
     assert machine.update_after_failures([{"Members": "green"}], {"QuotaBackendBytes": "2415919104"})
+
+
+def test_repeated_settings_of_an_incomplete_rollback_do_not_count_as_a_failed_update() -> None:
+    deployer = create_stack()
+    update(deployer, At("Watch", Cancel()), EtcdVersion="3.7.5")
+
+    # The user takes back an update that was refused with --disable-rollback.
+    settings = dict(deployer.revision.settings)
+    revert = events.build_event(
+        "Update",
+        SETTINGS_RESOURCE_TYPE,
+        settings,
+        physical_id=events.STATE_PREFIX,
+        old=settings | {"Tls": "off"},
+    )
+    deployer.world.dispatch_event(revert)
+
+    assert update(deployer, TimeoutSeconds="70") == ([], "")
 
 
 def test_recovery_on_new_instances_is_never_refused() -> None:

@@ -41,9 +41,11 @@ def write_settings_if_lock_held(
     If a copy of this event has replaced ``previous`` meanwhile, its record stands, because CloudFormation may have
     received its markers.
     """
-    record = replace(
-        record, origin={True: "rollback", False: "update", None: "unknown"}[request.verdict.rolls_back]
-    )
+    # A record that repeats a rollback's settings still has the undone update as its predecessor.
+    if not (previous and previous.origin == "rollback" and previous.properties == record.properties):
+        origin = {True: "rollback", False: "update", None: "unknown"}[request.verdict.rolls_back]
+        record = replace(record, origin=origin)
+
     while True:
         if stored := services.state_store.read_settings(request.prefix):
             check_not_superseded(request.delivery, stored.lock, services.clock.time())
