@@ -154,7 +154,8 @@ def find_architecture_obstacle(instance_type: str, image: str) -> JoinObstacle |
         f"InstanceType {instance_type} has the architecture {needed}, and the image has {image}",
         ("InstanceType",),
         {"InstanceType": matching},
-        alternative=f"set ImageId to an image for {needed}",
+        alternative=f"set ImageId to an image for {needed}. To give running members another architecture, also"
+        " switch Members",
     )
 
 

@@ -96,7 +96,10 @@ def test_one_bad_value_cannot_replace_another(world: FakeStack) -> None:
 
 
 def test_image_of_another_architecture_is_refused_with_an_instance_type_that_fits(world: FakeStack) -> None:
-    assert ": set InstanceType=t3.small, or set ImageId" in world.deploy(2, ImageId=X86_IMAGE).reason
+    reason = world.deploy(2, ImageId=X86_IMAGE).reason
+
+    assert ": set InstanceType=t3.small, or set ImageId" in reason
+    assert reason.endswith("also switch Members")
     world.resize(2, ImageId=X86_IMAGE, InstanceType="t3.small", **SWITCHED_MARKERS)
 
 
