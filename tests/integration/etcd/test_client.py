@@ -254,6 +254,7 @@ def test_members_are_listed_without_a_quorum(world: Backend) -> None:
     assert not any(member.health.serving for member in view.members)
 
 
+@pytest.mark.ci
 def test_restarted_member_is_silent_until_it_has_had_a_quorum(world: Backend) -> None:
     """Its client port does not even serve the metrics, although the member is connected to a peer."""
     gateway = world.start_cluster(4)
