@@ -17,6 +17,7 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import create_client
 from etcd_resize.planning.health.evidence import SLOW_FSYNCS_FOR_WARNING
+from etcd_resize.planning.replacement.self_update import UPDATE_VISIBLE_SECONDS
 from playground.client.local import Playground
 from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
 from playground.host.tools import ROOT
@@ -219,6 +220,9 @@ def publish_unbootable_image(night: OnCallSession) -> None:
         wait_until(lambda: "ROLLBACK" in night.world.status, "the stack has tried it")
         night.world.wait_for_stack_operation()
 
+    # A success that follows sooner could be a stale status, and would not end the pause of the automatic updates.
+    time.sleep(UPDATE_VISIBLE_SECONDS)
+
 
 def schedule_retirement(night: OnCallSession) -> None:
     event = f"{night.world.get_machine(2).instance} instance-retirement 2030-01-01T00:00:00Z"
@@ -363,6 +367,8 @@ def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCa
     night.desk.run_commands(
         ["etcd-resize role --whole-account", "etcd-resize deploy --role-arn etcd-resize HealAfterMinutes=30"]
     )
+    # An earlier test lets an automatic update fail. Only a check that sees a later success ends that pause.
+    night.world.playground.invoke_function(night.world.stack, "Watch/ClusterHealth")
     iam, policy = night.world.playground.client("iam"), {"RoleName": "etcd-resize", "PolicyName": "lacking"}
     denied = {"Effect": "Deny", "Action": "ec2:DescribeVpcs", "Resource": "*"}
     iam.put_role_policy(**policy, PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": denied}))
