@@ -14,6 +14,10 @@ bench-page: .venv/stamp ## write the figures of the last make bench into docs/co
 bench-commands: tools ## compare the calls and the times of the previews and the reading subcommands with the last release; 10 minutes, on an idle machine
 	@$(PY) -m bench.diagnosis.commands $(OPTIONS)
 
+.PHONY: bench-updates
+bench-updates: tools ## compare a change of the instance type with a switch of Members, and another update with the last release; 5 minutes, on an idle machine
+	@$(PY) -m bench.growth.updates
+
 .PHONY: bench-list
 bench-list: tools ## measure etcd-resize list for one cluster and for ten; 2 minutes
 	@$(PY) -m bench.diagnosis.overview
