@@ -163,6 +163,22 @@ def test_stack_joins_again_unless_its_cluster_is_gone(
     assert ("RestoreFrom=" in capsys.readouterr().out) == is_gone
 
 
+def test_printed_restore_keeps_the_markers_that_the_file_lists(
+    account: FakeAccount, stack: StackRecord
+) -> None:
+    markers = {"Members": "green", "Replace2": "green"}
+    stack.parameters |= {**markers, "AutomaticReplacement": "1-2"}
+    write_parameters(VpcId="vpc-1", **markers)
+
+    command = account.run("etcd-resize delete --yes").stdout.splitlines()[-1]
+    account.responses["get_object"] = build_error("AccessDenied", status=403)
+    account.run(f"{command} --yes").check_exit_status()
+
+    restored = account.cloudformation.find_stack("etcd").parameters
+    assert markers.items() <= restored.items()
+    assert not restored.get("AutomaticReplacement")
+
+
 def test_restore_keeps_the_permanent_confirmation_of_its_snapshot(
     account: FakeAccount, stack: StackRecord
 ) -> None:
