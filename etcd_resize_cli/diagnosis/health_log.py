@@ -116,9 +116,15 @@ def _find_slowest_write(writes: Sequence[Write | None]) -> Write | None:
     return max(filter(None, writes), key=lambda write: write.seconds, default=None)
 
 
-def insert_gaps(entries: Iterable[HealthEntry], since: float, until: float) -> Iterator[HealthEntry]:
-    """Yield the entries from ``since`` on, and a gap wherever checks were due but none was logged."""
-    due_at = since + CHECK_INTERVAL_SECONDS  # The schedule's phase is unknown, so this is the latest time.
+def insert_gaps(
+    entries: Iterable[HealthEntry], since: float, until: float, *, created_at: float
+) -> Iterator[HealthEntry]:
+    """Yield the entries from ``since`` on, and a gap wherever checks were due but none was logged.
+
+    No check is due before ``created_at``, the time of the stack's creation.
+    """
+    # The schedule's phase is unknown, so this is the latest time.
+    due_at = max(since, created_at) + CHECK_INTERVAL_SECONDS
     for entry in entries:
         if entry.first_at < since:
             continue

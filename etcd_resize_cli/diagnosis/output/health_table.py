@@ -33,7 +33,8 @@ def print_health_checks(account: Account, stack: Stack, since: float, until: flo
     events = stream_log_events(
         account, stack, "health", start, until, filterPattern=health_log.FILTER_PATTERN
     )
-    entries = health_log.insert_gaps(health_log.parse_events(events), since, until)
+    entries = health_log.parse_events(events)
+    entries = health_log.insert_gaps(entries, since, until, created_at=stack.created_at)
 
     period = round(until - since)
     is_condensed = period > MAX_DETAILED_SECONDS
@@ -51,6 +52,9 @@ def print_health_checks(account: Account, stack: Stack, since: float, until: flo
             "Similar checks are merged. To see each one, choose up to"
             f" {MAX_DETAILED_SECONDS // HOUR_SECONDS} hours with --since and --until."
         )
+
+    if since < stack.created_at:
+        print_to_stderr(f"The stack was created at {_to_local_time(stack.created_at):%Y-%m-%d %H:%M:%S}.")
 
     kept_days = stack.parameters.get("LogRetentionDays", "")
     if kept_days.isdecimal() and int(kept_days) < round((time.time() - since) / DAY_SECONDS, 2):

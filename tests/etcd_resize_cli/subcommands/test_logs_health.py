@@ -117,6 +117,19 @@ def test_lines_of_the_real_health_function_are_understood(
     assert check["write_member"]
 
 
+def test_no_check_is_missing_before_the_stack_was_created(account: FakeAccount) -> None:
+    created_at = datetime.fromtimestamp(account.clock.time() - 5 * 60, UTC)
+    account.cloudformation.find_stack("etcd").details["CreationTime"] = created_at
+    add_check(account, 0.5)
+
+    kinds = [(entry["kind"], entry["count"]) for entry in read_entries(account, "--since 1h")]
+    earlier = account.run("etcd-resize logs health --since 2h --until 1h")
+
+    assert kinds == [("gap", 3), ("check", 1)]
+    assert not earlier.stdout
+    assert "The stack was created at" in earlier.stderr
+
+
 def test_slow_check_is_not_a_gap(account: FakeAccount) -> None:
     for minutes_ago in (2.5, 0.8, 0.5):
         add_check(account, minutes_ago)

@@ -10,6 +10,7 @@ from itertools import product
 import pytest
 
 from etcd_resize.errors import OutOfTime
+from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.planning.changes import CLUSTER_EVENT_TIMEOUT_SECONDS
@@ -156,6 +157,20 @@ def test_trouble_fires_its_alarm_during_an_update(
     cause_trouble(watch.world)
     watch.wait(5)
     assert alarm in watch.notifications
+
+
+def test_joining_member_is_called_unknown_only_after_its_update() -> None:
+    world = interrupt_growth().world
+
+    def describe_unexpected_member() -> str:
+        report = check_cluster_health(world.stack())
+        assert report
+        return next(problem.text for problem in report.problems if problem.kind == "ghost")
+
+    assert "may be joining" in describe_unexpected_member()
+
+    world.stacks.stack = replace(world.stacks.stack, status=StackStatus.UPDATE_ROLLBACK_FAILED)
+    assert "no stack knows it" in describe_unexpected_member()
 
 
 def test_learner_is_reported_when_its_update_has_ended() -> None:

@@ -61,8 +61,14 @@ def build_report(observed: Observations) -> HealthCheck:
 
     problems = list(filter(None, [find_expired_ca_problem(observed.ca_expiry, observed.now)]))
     problems += [*_find_majority_data_loss(observed), *_find_cluster_problems(observed, members)]
+    is_changing = observed.deployed and observed.deployed.status.is_changing
+    condition = (
+        "may be joining or leaving, because the stack is being changed"
+        if is_changing
+        else "is in the cluster, and no stack knows it"
+    )
     for leftover in unexpected:
-        text = f"{leftover.label} is in the cluster, and no stack knows it"
+        text = f"{leftover.label} {condition}"
         problems.append(Problem("ghost", text, member=format_hex_id(leftover.id)))
     for missing in missing_members:
         text = f"{format_member_name_address_and_instance(missing)} should be in the cluster, and is not"
