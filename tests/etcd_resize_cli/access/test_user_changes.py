@@ -8,7 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_resize_cli.access import etcd_users
 from tests.support.account.late_answers import read_late_refusal
+from tests.support.account.services import build_error
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import Terminal
 from tests.support.fakes.recovery.recovery_steps import create_stack
@@ -26,6 +28,7 @@ class ClusterWithUser(SimulatedCluster):
     def __init__(self, size: int = 3, authentication: str = "enabled", tls: str = "on") -> None:
         super().__init__(create_stack(size, Tls=tls))
         self.changes: list[dict[str, Any]] = []
+        self.loses_responses = False
         self.response: dict[str, Any] = {
             "Authentication": authentication,
             "AcceptsUserChanges": True,
@@ -40,6 +43,8 @@ class ClusterWithUser(SimulatedCluster):
     def _respond(self, event: dict[str, Any]) -> dict[str, Any]:
         if event["action"] != "list-users" and not event.get("dry_run"):
             self.changes.append(event)
+            if self.loses_responses:
+                raise build_error("ServiceException", status=500)
         if event["action"] == "enable-auth":
             self.response["Authentication"] = "enabled"
         return {"Removed": "orders"} if event["action"] == "remove-user" else self.response
@@ -126,6 +131,48 @@ def test_change_holds_if_the_restarts_fail(command: str, function: str) -> None:
     assert "etcd-resize restart etcd-1 etcd-2 etcd-3" in terminal.error
 
 
+@pytest.mark.parametrize("command", COMMANDS)
+def test_restarts_are_advised_if_the_response_to_the_change_is_lost(command: str) -> None:
+    cluster = create_cluster_for(command)
+    cluster.loses_responses = True
+
+    terminal = cluster.account.run(f"{command} --yes")
+
+    assert (terminal.exit_status, cluster.count_restarts()) == (1, 0), terminal.output
+    assert "etcd-resize restart etcd-1 etcd-2 etcd-3" in terminal.error
+
+
+@pytest.mark.parametrize("options", ["", "--yes"])
+def test_removal_leaves_time_to_cancel_unless_it_is_confirmed(
+    options: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    announce_risks = Mock()
+    monkeypatch.setattr(etcd_users, "announce_risks", announce_risks)
+
+    ClusterWithUser().account.run(f"{REMOVAL} {options}").check_exit_status()
+
+    assert announce_risks.call_args.kwargs["wait"] == (not options)
+
+
+def test_nothing_restarts_if_a_colleague_enables_authentication_during_the_question() -> None:
+    cluster = create_cluster_for(ENABLING)
+
+    def enable_and_confirm(_question: str) -> str:
+        cluster.response = cluster.response | {"Authentication": "enabled"}
+        return "etcd"
+
+    terminal = cluster.account.run(ENABLING, Terminal(enable_and_confirm))
+
+    assert cluster.count_restarts() == 0, terminal.output
+
+
+def test_change_names_the_users_that_share_the_added_keys() -> None:
+    cluster = ClusterWithUser()
+    cluster.response["Others"] = "billing"
+
+    assert "billing" in cluster.account.run(f"{NARROWING} --prefix /d/ --yes").stderr
+
+
 def test_printed_command_keeps_all_permissions() -> None:
     cluster = ClusterWithUser()
 
@@ -141,14 +188,13 @@ def test_printed_command_keeps_all_permissions() -> None:
     assert cluster.count_restarts() == 0
 
 
-def test_prefix_that_is_granted_during_the_question_is_not_taken_away() -> None:
+@pytest.mark.parametrize(("field", "access"), [("OldPrefixes", "write"), ("OldReadPrefixes", "read")])
+def test_prefix_that_is_granted_during_the_question_is_not_taken_away(field: str, access: str) -> None:
     cluster = ClusterWithUser()
 
-    refusal = read_late_refusal(
-        cluster.account, NARROWING, lambda: cluster.response["OldPrefixes"].append("/new/")
-    )
+    refusal = read_late_refusal(cluster.account, NARROWING, lambda: cluster.response[field].append("/new/"))
 
-    assert "write access to /new/" in refusal
+    assert f"{access} access to /new/" in refusal
     assert not cluster.changes
 
 

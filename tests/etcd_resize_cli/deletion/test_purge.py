@@ -395,6 +395,31 @@ def test_key_of_an_older_snapshot_in_a_remaining_bucket_stays(
     check_only_key_stays(account, old, f"the bucket {name} is encrypted with it")
 
 
+def test_key_of_a_copy_that_the_deleted_stack_has_made_stays(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    old.stack.parameters["SnapshotCopyBucket"] = "copies"
+    account.buckets["copies"] = BucketRecord(
+        {}, versions={(LAST_SNAPSHOT, "1"): VersionRecord(b"x", old.key_arn)}
+    )
+
+    check_only_key_stays(account, old, "the bucket copies is encrypted with it")
+
+
+def test_key_stays_for_the_untagged_bucket_of_another_deleted_stack(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    later = account.add_cluster()
+    account.buckets[later.bucket] = BucketRecord(
+        {}, versions={(LAST_SNAPSHOT, "1"): VersionRecord(b"x", old.key_arn)}
+    )
+
+    account.run(f"{PURGE} {old.bucket}").check_exit_status()
+
+    assert [*account.buckets] == [later.bucket]
+    assert old.key in account.list_usable_keys()
+
+
 @pytest.mark.parametrize(
     "operation",
     [
@@ -710,6 +735,21 @@ def test_restore_that_begins_during_the_question_keeps_its_snapshot(
     assert f"Left the bucket {old.bucket}" in confirm_late(account, "etcd-resize purge", restore)
     assert len(account.buckets[old.bucket].versions) == 3
     assert old.key in account.list_usable_keys()
+
+
+def test_no_named_bucket_is_removed_if_one_becomes_needed_during_the_question(
+    account: PurgeableAccount, old: Leftovers
+) -> None:
+    later = account.add_cluster()
+
+    def restore_and_confirm(_question: str) -> str:
+        account.add_cluster("new", "CREATE_IN_PROGRESS", RestoreFrom=f"s3://{old.bucket}/{LAST_SNAPSHOT}")
+        return "etcd"
+
+    terminal = account.run(f"etcd-resize purge {old.bucket} {later.bucket}", Terminal(restore_and_confirm))
+
+    assert "nothing was removed" in terminal.error
+    assert {old.bucket, later.bucket} <= account.buckets.keys()
 
 
 # --- The removal ---

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.errors import Retryable
+from etcd_resize.model.aws.stack_status import StackStatus
 from etcd_resize.model.identity import Identity
 from tests.support.fakes.builders.events import STATE_PREFIX
 from tests.support.fakes.durations import PROFILES, list_slow_cases
@@ -106,6 +107,17 @@ def test_change_of_a_user_restarts_all_members_again(world: SimulatedStack) -> N
 
     assert reply["StartedOver"]
     assert pop_restarted_members(world) == ALL_MEMBERS
+
+
+def test_restarts_from_before_the_change_of_a_user_never_count_again(world: SimulatedStack) -> None:
+    disconnect_until_second_restart(world)
+
+    stack = world.stacks.stack
+    world.stacks.stack = replace(stack, status=StackStatus.UPDATE_IN_PROGRESS)
+    assert "Refused" in invoke_action(world, "disconnect", starts_over=True)
+    world.stacks.stack = stack
+
+    assert finish_disconnection(world) == ALL_MEMBERS
 
 
 def test_revocation_during_a_restart_restarts_that_member_again(world: SimulatedStack) -> None:

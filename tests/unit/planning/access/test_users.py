@@ -133,6 +133,8 @@ def test_only_added_or_widened_prefixes_are_checked_against_other_users() -> Non
     ("accounts", "reason"),
     [
         ([], "there is no user app"),
+        (EXISTING_USERS, "there is no user app"),
+        ([UserAccount("app", ("app",), ((b"/a/", b"/c0"),))], "are not as"),
         ([UserAccount("app", ("root",))], "is an administrator"),
         ([UserAccount("app", ("app",)), UserAccount("more", ("app",))], "also belongs to more"),
         ([UserAccount("app", ("app", "extra"))], "are not as"),
@@ -143,6 +145,24 @@ def test_only_added_or_widened_prefixes_are_checked_against_other_users() -> Non
 def test_user_with_other_roles_cannot_be_changed(accounts: list[UserAccount], reason: str) -> None:
     with pytest.raises(Refused, match=reason):
         get_changeable_access("app", accounts, RESERVED_NAMES)
+
+
+def test_user_that_the_cluster_needs_cannot_be_changed() -> None:
+    account = UserAccount("etcd-member", ("etcd-member",), ((b"/a/", b"/a0"),))
+
+    with pytest.raises(Refused, match="the cluster itself uses"):
+        get_changeable_access("etcd-member", [account], RESERVED_NAMES)
+
+
+@pytest.mark.parametrize(
+    ("permission", "is_write_only"), [("READ", False), ("READWRITE", False), ("WRITE", True)]
+)
+def test_permission_to_write_without_reading_is_recognized(permission: str, *, is_write_only: bool) -> None:
+    role = {"perm": [{"permType": permission, "key": b64encode(b"/a").decode()}]}
+
+    (account,) = parse_accounts(["app"], ["app"], [{"roles": ["app"]}, role])
+
+    assert account.has_write_only_range == is_write_only
 
 
 def test_each_prefix_is_granted_once_with_its_own_permission() -> None:

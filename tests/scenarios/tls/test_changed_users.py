@@ -1,0 +1,73 @@
+"""Test which calls the maintenance function sends to etcd in order to change a user's prefixes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from etcd_resize.etcd.proxy_client import ProxyGateway
+from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.model.maintenance.maintenance_operations import ChangeUser
+from etcd_resize.planning.access.users import AuthCall, PrefixAccess, plan_add_user
+from tests.support.fakes.stacks.stack import FakeStack
+
+NARROWING = ChangeUser("orders", ["/a/"], ["/c/"], confirmed_losses=["/b/"])
+
+
+@pytest.fixture
+def auth_changes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Replace etcd's Auth service with one that has two users, and return the names of the changes that it receives."""
+    accesses = {"billing": PrefixAccess(("/billing/",)), "orders": PrefixAccess(("/a/", "/b/"), ("/c/",))}
+    received: list[str] = []
+
+    def respond(method: str, fields: Mapping[str, Any]) -> Mapping[str, Any]:
+        if method == "UserGet":
+            return {"roles": [fields["name"]]}
+        if method == "RoleGet":
+            calls, _ = plan_add_user(fields["role"], accesses[fields["role"]], "secret", [], [], [])
+            return {"perm": [call["perm"] for _, call in calls if "perm" in call]}
+        return {"users": [*accesses], "roles": [*accesses]}
+
+    def call_auth_service(_: ProxyGateway, *calls: AuthCall, changes: bool = True) -> list[Mapping[str, Any]]:
+        if changes:
+            received.extend(method for method, _ in calls)
+        return [respond(*call) for call in calls]
+
+    monkeypatch.setattr(ProxyGateway, "auth", call_auth_service)
+    return received
+
+
+def send_request(operation: ChangeUser) -> Mapping[str, Any]:
+    world = FakeStack()
+    world.create_cluster(1)
+    return run_maintenance_action(world.stack(), operation.build_event(), world.budget)
+
+
+def test_confirmed_loss_is_revoked(auth_changes: list[str]) -> None:
+    response = send_request(NARROWING)
+
+    assert (response["OldPrefixes"], response["OldReadPrefixes"]) == (["/a/", "/b/"], ["/c/"])
+    assert auth_changes == ["RoleRevokePermission"]
+
+
+def test_preview_changes_nothing(auth_changes: list[str]) -> None:
+    assert "Refused" not in send_request(replace(NARROWING, dry_run=True))
+    assert auth_changes == []
+
+
+def test_loss_that_was_not_confirmed_is_refused(auth_changes: list[str]) -> None:
+    assert "have changed meanwhile" in send_request(replace(NARROWING, read_prefixes=[]))["Refused"]
+    assert auth_changes == []
+
+
+@pytest.mark.usefixtures("auth_changes")
+@pytest.mark.parametrize("authentication", ["enabled", "disabled"])
+def test_response_says_whether_open_watches_matter(
+    authentication: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ProxyGateway, "asks_for_users", lambda _: authentication == "enabled")
+
+    assert send_request(NARROWING)["Authentication"] == authentication
