@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -146,12 +146,27 @@ def test_restarts_are_advised_if_the_response_to_the_change_is_lost(command: str
 def test_removal_leaves_time_to_cancel_unless_it_is_confirmed(
     options: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    announce_risks = Mock()
+    announce_risks, check_after_countdown = Mock(), MagicMock()
     monkeypatch.setattr(etcd_users, "announce_risks", announce_risks)
+    monkeypatch.setattr(etcd_users, "check_after_countdown", check_after_countdown)
 
     ClusterWithUser().account.run(f"{REMOVAL} {options}").check_exit_status()
 
-    assert announce_risks.call_args.kwargs["wait"] == (not options)
+    assert announce_risks.call_args.kwargs == check_after_countdown.call_args.kwargs == {"wait": not options}
+
+
+def test_restarts_are_only_advised_if_the_cluster_shrinks_during_the_question() -> None:
+    cluster = ClusterWithUser()
+
+    def remove_voter_and_confirm(_question: str) -> str:
+        etcd = cluster.world.etcd
+        etcd.members = etcd.members[:2]
+        return "etcd"
+
+    terminal = cluster.account.run(NARROWING, Terminal(remove_voter_and_confirm))
+
+    assert (terminal.exit_status, cluster.count_restarts()) == (0, 0), terminal.output
+    assert "Its open watches still receive changes" in terminal.stdout
 
 
 def test_nothing_restarts_if_a_colleague_enables_authentication_during_the_question() -> None:
