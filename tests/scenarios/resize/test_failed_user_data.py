@@ -252,6 +252,23 @@ def test_member_proves_its_document_only_if_that_has_worked(
     assert is_proven or "BaseUserData has failed" in deployment.reason
 
 
+def test_member_whose_agent_is_silent_does_not_prove_its_document() -> None:
+    world = create_stack_with_document_on_one_member(())
+    get_member_machine(world, 2).is_silent = True
+
+    assert "BaseUserData has failed" in world.deploy(4).reason
+
+
+def test_document_that_has_failed_on_all_members_does_not_block_a_growth() -> None:
+    world = FakeStack(settings={"BaseUserData": DOCUMENT})
+    world.create_cluster(3)
+    for number in (1, 2, 3):
+        get_member_machine(world, number).boot_errors = ERRORS
+    world.boot_errors = ERRORS
+
+    assert world.deploy(4).ok
+
+
 def test_corrected_document_replaces_one_that_has_failed_on_one_member() -> None:
     world = create_stack_with_document_on_one_member(ERRORS)
     world.boot_errors = ()
