@@ -108,7 +108,7 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     *notices, last_line = capsys.readouterr().out.splitlines()
     assert sum("its clients need new certificates" in notice for notice in notices) == 1
     command = shlex.split(last_line)
-    assert command[:-4] == ["etcd-resize", *options, "restore", "s3://b/etcd/snapshots/my last.db"]
+    assert command[:-5] == ["etcd-resize", *options, "restore", "s3://b/etcd/snapshots/my last.db"]
     restore = build_parser().parse_args(command[1:])
     assert {*restore.words} == {"ClusterSize=5", "Members=green", "SnapshotRate=rate(2 hours)"}
     assert (restore.tag, restore.notification_arn) == ([("-cost center", "a=b c")], ["arn:topic"])
