@@ -131,7 +131,7 @@ def check_cluster_health(
     for read in reads.values():
         observed = read.merge_into(observed, deadline)
 
-    if observed.deployed and observed.deployed.status.is_changing and not observed.is_key_unusable:
+    if observed.is_stack_changing and not observed.is_key_unusable:
         # An update changes the bucket's default key before the stored settings.
         observed = replace(observed, key_problem=None)
     if (problem := observed.problem) and problem.kind in {"login", "password"}:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from typing import Any
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize_cli.access import etcd_users
-from tests.support.account.late_answers import read_late_refusal
+from etcd_resize_cli.confirmation import countdown
+from tests.support.account.late_answers import read_late_refusal, run_during_countdown
 from tests.support.account.services import build_error
 from tests.support.account.simulated_cluster import SimulatedCluster
 from tests.support.account.terminal import Terminal
@@ -142,17 +142,27 @@ def test_restarts_are_advised_if_the_response_to_the_change_is_lost(command: str
     assert "etcd-resize restart etcd-1 etcd-2 etcd-3" in terminal.error
 
 
-@pytest.mark.parametrize("options", ["", "--yes"])
-def test_removal_leaves_time_to_cancel_unless_it_is_confirmed(
-    options: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("options", "changes"), [("", 0), ("--yes", 1)])
+def test_removal_can_be_cancelled_unless_it_is_confirmed(
+    options: str, changes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    announce_risks, check_after_countdown = Mock(), MagicMock()
-    monkeypatch.setattr(etcd_users, "announce_risks", announce_risks)
-    monkeypatch.setattr(etcd_users, "check_after_countdown", check_after_countdown)
+    cluster = ClusterWithUser()
+    monkeypatch.setattr(countdown, "_can_read_terminal", lambda: True)
+    monkeypatch.setattr(countdown, "_wait_for_cancellation", Mock(return_value=True))
 
-    ClusterWithUser().account.run(f"{REMOVAL} {options}").check_exit_status()
+    cluster.account.run(f"{REMOVAL} {options}")
 
-    assert announce_risks.call_args.kwargs == check_after_countdown.call_args.kwargs == {"wait": not options}
+    assert (len(cluster.changes), cluster.count_restarts()) == (changes, 3 * changes)
+
+
+def test_removal_stops_if_the_stack_is_updated_during_the_countdown(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = ClusterWithUser()
+    run_during_countdown(
+        monkeypatch, lambda: cluster.account.run("etcd-resize resize 5 --yes").check_exit_status()
+    )
+
+    assert "no longer holds" in cluster.account.run(REMOVAL).error
+    assert (cluster.changes, cluster.count_restarts()) == ([], 0)
 
 
 def test_restarts_are_only_advised_if_the_cluster_shrinks_during_the_question() -> None:

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from etcd_resize_cli.cloud.cloudformation.stacks import get_cluster_stack
-from etcd_resize_cli.confirmation import countdown
 from etcd_resize_cli.confirmation.prompt import Prompt
 from etcd_resize_cli.confirmation.terms import Consequence, Terms
 from etcd_resize_cli.deployment.change_sets import StackChanger
@@ -15,7 +14,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.terminal.console import create_console
 from tests.support.account.clusters import add_maintenance_function, create_account
 from tests.support.account.fake_account import FakeAccount
-from tests.support.account.late_answers import read_late_refusal
+from tests.support.account.late_answers import read_late_refusal, run_during_countdown
 from tests.support.account.services import ACCESS_DENIED, build_error
 from tests.support.account.terminal import Terminal, create_late_terminal
 from tests.support.sweep.stack import SweptCluster
@@ -160,19 +159,6 @@ def test_history_of_a_restored_cluster_is_not_discarded(cluster: SweptCluster) -
 
 
 # --- The countdown ---
-
-
-def run_during_countdown(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], object]) -> None:
-    """Put the user at a terminal, and let them stay silent while ``meanwhile`` runs in the first countdown."""
-    pending = [meanwhile]
-
-    def wait(_deadline: float) -> bool:
-        if pending:
-            pending.pop()()
-        return False
-
-    monkeypatch.setattr(countdown, "_can_read_terminal", lambda: True)
-    monkeypatch.setattr(countdown, "_wait_for_cancellation", wait)
 
 
 def test_update_during_the_countdown_is_not_overwritten(

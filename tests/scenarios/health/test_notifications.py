@@ -6,10 +6,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from itertools import product
+from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.errors import OutOfTime
+from etcd_resize.errors import OutOfTime, Unreached
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.aws.stack_status import StackStatus
@@ -159,7 +160,7 @@ def test_trouble_fires_its_alarm_during_an_update(
     assert alarm in watch.notifications
 
 
-def test_joining_member_is_called_unknown_only_after_its_update() -> None:
+def test_joining_member_is_called_unknown_only_after_its_update(monkeypatch: pytest.MonkeyPatch) -> None:
     world = interrupt_growth().world
 
     def describe_unexpected_member() -> str:
@@ -171,6 +172,11 @@ def test_joining_member_is_called_unknown_only_after_its_update() -> None:
 
     world.stacks.stack = replace(world.stacks.stack, status=StackStatus.UPDATE_ROLLBACK_FAILED)
     assert "no stack knows it" in describe_unexpected_member()
+
+    monkeypatch.setattr(
+        world.stacks, "describe", Mock(side_effect=Unreached("CloudFormation did not respond"))
+    )
+    assert "may be joining" in describe_unexpected_member()
 
 
 def test_learner_is_reported_when_its_update_has_ended() -> None:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
+from etcd_resize_cli.confirmation import countdown
 from tests.support.account.fake_account import FakeAccount
 from tests.support.account.terminal import create_late_terminal
 
@@ -36,3 +39,16 @@ def read_late_refusal(
     assert terminal.exit_status == 1, terminal.output
     assert {operation.partition("_")[0] for operation, _ in account.calls} <= READ_VERBS
     return terminal.error
+
+
+def run_during_countdown(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], object]) -> None:
+    """Put the user at a terminal, and let them stay silent while ``meanwhile`` runs in the first countdown."""
+    pending = [meanwhile]
+
+    def wait(_deadline: float) -> bool:
+        if pending:
+            pending.pop()()
+        return False
+
+    monkeypatch.setattr(countdown, "_can_read_terminal", lambda: True)
+    monkeypatch.setattr(countdown, "_wait_for_cancellation", wait)

@@ -154,6 +154,11 @@ class Observations:
         return None if since is None else max(0.0, self.now - since)
 
     @property
+    def is_stack_changing(self) -> bool | None:
+        """Return whether CloudFormation is changing the stack, or None if that is unknown."""
+        return self.deployed.status.is_changing if self.deployed else None
+
+    @property
     def members_without_data(self) -> frozenset[Identity]:
         """Return the members whose data directory has lost its data, so that their etcd does not start."""
         return frozenset(

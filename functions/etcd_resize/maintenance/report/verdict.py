@@ -61,11 +61,10 @@ def build_report(observed: Observations) -> HealthCheck:
 
     problems = list(filter(None, [find_expired_ca_problem(observed.ca_expiry, observed.now)]))
     problems += [*_find_majority_data_loss(observed), *_find_cluster_problems(observed, members)]
-    is_changing = observed.deployed and observed.deployed.status.is_changing
     condition = (
-        "may be joining or leaving, because the stack is being changed"
-        if is_changing
-        else "is in the cluster, and no stack knows it"
+        "is in the cluster, and no stack knows it"
+        if observed.is_stack_changing is False
+        else "may be joining or leaving in an update of the stack"
     )
     for leftover in unexpected:
         text = f"{leftover.label} {condition}"
