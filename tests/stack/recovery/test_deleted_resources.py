@@ -15,7 +15,7 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.checkout.doc_shell import DocShell
-from tests.support.stacks.instances import terminate_members
+from tests.support.stacks.instances import list_instance_types, terminate_members
 
 pytestmark = [pytest.mark.long, pytest.mark.stack]
 
@@ -255,6 +255,28 @@ def test_deleted_nested_stacks_are_recreated_even_after_a_failed_update(
     terminate_members(world, (1, 2, 3))
     assert "/snapshots/last-" in desk.run_commands(["etcd-resize delete --yes"])
     assert not world.exists
+
+
+def test_larger_instance_type_beside_a_deleted_member_stack_loses_nothing(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "gap")
+    desk = DocShell(world, tmp_path)
+    world.resize(3)
+    run_etcdctl(desk, "put kept yes")
+    playground.unprotect_instances(world.get_machine(1).instance)
+    assert delete_nested_stack(playground, world, "Member1") == "DELETE_COMPLETE"
+    survivors = world.fingerprint_machines()
+
+    assert not world.deploy(3, InstanceType="t4g.medium").ok
+    assert world.fingerprint_machines() == survivors
+
+    follow_advice(desk)
+    world.resize(3, InstanceType="t4g.medium")
+
+    world.wait_for_healthy_voters(3)
+    assert list_instance_types(world) == ["t4g.medium"] * 3
+    assert "yes" in run_etcdctl(desk, "get kept")
 
 
 def test_deleted_alarm_and_function_do_not_block_the_recovery_of_deleted_members(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -16,7 +17,7 @@ from playground.machines import archives, images
 from tests.support.checkout.doc_shell import DocShell
 from tests.support.processes.etcd import require_etcd
 from tests.support.stacks.cluster_keys import put_key, read_test_keys
-from tests.support.stacks.instances import list_instance_types
+from tests.support.stacks.instances import list_instance_types, terminate_members
 from tests.support.stacks.on_call import LARGE_VALUE, QUOTA_BYTES
 
 pytestmark = pytest.mark.stack
@@ -144,3 +145,43 @@ def test_volume_that_was_enlarged_by_hand_is_not_shrunk(playground: Playground, 
     world.resize(1, InstanceType="t4g.medium")
     _, size_gib = describe_volume(world)
     assert (list_instance_types(world), size_gib) == (["t4g.medium"], 60)
+
+
+@pytest.mark.long
+def test_file_with_switched_members_replaces_none_after_a_recovery(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "recovered")
+    shell = DocShell(world, tmp_path)
+    parameters = ["ClusterSize=1", "Members=green", *shell.build_substitutions()[" …"].split()]
+    samconfig, section = tmp_path / "samconfig.toml", "\n[default.deploy.parameters]\n"
+    overrides = f"parameter_overrides = {json.dumps(parameters)}\n"
+    samconfig.write_text(samconfig.read_text().replace(section, section + overrides))
+
+    def assert_only_a_larger_type_replaces() -> None:
+        machines = world.fingerprint_machines()
+        preview = "etcd-resize deploy --config-env default --dry-run"
+
+        assert "no member joins, leaves or is replaced" in shell.run_commands(
+            [f"{preview} LogRetentionDays=7"]
+        )
+        assert "replaced: recovered-1" in shell.run_commands([f"{preview} InstanceType=t4g.medium"])
+        shell.run_commands(["sam deploy --no-fail-on-empty-changeset"])
+
+        assert world.fingerprint_machines() == machines
+        assert shell.run_commands(["etcd-resize etcdctl get /data --print-value-only"]).split()[-1] == "kept"
+
+    shell.deploy(["sam deploy"])
+    shell.run_commands(["etcd-resize etcdctl put /data kept"])
+    (snapshot,) = shell.run_commands(["etcd-resize snapshot"]).split()
+
+    shell.run_commands([f"etcd-resize restore {snapshot} --yes"])
+    assert_only_a_larger_type_replaces()
+
+    terminate_members(world, [1])
+    shell.run_commands(["etcd-resize repair"], answers="recovered\n")
+    assert_only_a_larger_type_replaces()
+
+    printed_restore = shell.run_commands(["etcd-resize delete --yes"]).splitlines()[-1]
+    shell.run_verbatim([printed_restore])
+    assert_only_a_larger_type_replaces()
