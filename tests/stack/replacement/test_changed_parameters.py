@@ -153,13 +153,15 @@ def test_file_with_switched_members_replaces_none_after_a_recovery(
 ) -> None:
     world = new_world(playground, "recovered")
     shell = DocShell(world, tmp_path)
-    parameters = ["ClusterSize=1", "Members=green", *shell.build_substitutions()[" …"].split()]
+    parameters = ["ClusterName=recovered", "ClusterSize=1", "Members=green"]
+    parameters += shell.build_substitutions()[" …"].split()
     samconfig, section = tmp_path / "samconfig.toml", "\n[default.deploy.parameters]\n"
     overrides = f"parameter_overrides = {json.dumps(parameters)}\n"
     samconfig.write_text(samconfig.read_text().replace(section, section + overrides))
 
     def assert_only_a_larger_type_replaces() -> None:
         machines = world.fingerprint_machines()
+        assert machines.keys() == {"recovered-1"}
         preview = "etcd-resize deploy --config-env default --dry-run"
 
         assert "no member joins, leaves or is replaced" in shell.run_commands(
