@@ -32,8 +32,11 @@ pytestmark = pytest.mark.stack
 
 DAY_SECONDS = 86400
 STATE_KEY = "stacks/night/state.json"
-SLOW_DISK_COMMAND = ["strace", "-f", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=900000"]
-"""A command that delays each fdatasync of a process by 0.9 seconds."""
+SLOW_DISK_COMMAND = ["strace", "-f", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=700000"]
+"""A command that delays each fdatasync of a process by 0.7 seconds.
+
+A leader sends no heartbeat meanwhile, so the delay must stay below the election timeout even on a busy computer.
+"""
 WRITER_COUNT = 3
 
 
@@ -373,15 +376,17 @@ def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCa
     denied = {"Effect": "Deny", "Action": "ec2:DescribeVpcs", "Resource": "*"}
     iam.put_role_policy(**policy, PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": denied}))
     members = night.world.fingerprint_machines()
-    night.desk.run_commands(["! etcd-resize resize 4"])
-    assert night.world.status == "UPDATE_ROLLBACK_FAILED"
+    try:
+        night.desk.run_commands(["! etcd-resize resize 4"])
+        assert night.world.status == "UPDATE_ROLLBACK_FAILED"
 
-    assert "Next: etcd-resize --stack night repair\n" in night.run_status()  # The role is up to date.
-    failure = night.desk.run_commands(["! etcd-resize repair --yes"])
-    assert "is not authorized to perform: ec2:DescribeVpcs" in failure
-    assert "Next:" not in failure
+        assert "Next: etcd-resize --stack night repair\n" in night.run_status()  # The role is up to date.
+        failure = night.desk.run_commands(["! etcd-resize repair --yes"])
+        assert "is not authorized to perform: ec2:DescribeVpcs" in failure
+        assert "Next:" not in failure
+    finally:  # Later tests of this playground use the same role.
+        iam.delete_role_policy(**policy)
 
-    iam.delete_role_policy(**policy)
     night.desk.run_commands(["etcd-resize repair --yes"])
     assert night.follow_advice() == []
     assert (night.world.status, night.world.fingerprint_machines()) == ("UPDATE_ROLLBACK_COMPLETE", members)
