@@ -67,7 +67,7 @@ def test_printed_commands_close_all_items_of_the_readmes_cluster(world: World, t
     desk.run_verbatim(["aws events disable-rule --name etcd-etcd-check"])
     items = read_open_items(desk)
     assert items.keys() == {"alarms", "snapshot-check"}
-    desk.run_verbatim([item["command"] for item in items.values()])
+    desk.run_verbatim([item["command"] for item in items.values()], answers="etcd\n")
 
     printed = desk.use_printed_policy("read-only").run_verbatim([checklist_command])
     assert "etcd passes the checklist" in printed
