@@ -142,16 +142,17 @@ def test_restarts_are_advised_if_the_response_to_the_change_is_lost(command: str
     assert "etcd-resize restart etcd-1 etcd-2 etcd-3" in terminal.error
 
 
-@pytest.mark.parametrize(("options", "changes"), [("", 0), ("--yes", 1)])
+@pytest.mark.parametrize(("options", "exit_status", "changes"), [("", 1, 0), ("--yes", 0, 1)])
 def test_removal_can_be_cancelled_unless_it_is_confirmed(
-    options: str, changes: int, monkeypatch: pytest.MonkeyPatch
+    options: str, exit_status: int, changes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = ClusterWithUser()
     monkeypatch.setattr(countdown, "_can_read_terminal", lambda: True)
     monkeypatch.setattr(countdown, "_wait_for_cancellation", Mock(return_value=True))
 
-    cluster.account.run(f"{REMOVAL} {options}")
+    terminal = cluster.account.run(f"{REMOVAL} {options}")
 
+    assert terminal.exit_status == exit_status, terminal.output
     assert (len(cluster.changes), cluster.count_restarts()) == (changes, 3 * changes)
 
 

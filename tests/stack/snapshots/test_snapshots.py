@@ -249,7 +249,7 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
     desk.run_commands([snapshot_command])
     desk.run_commands([f"etcd-resize client add {name} --folder {name}" for name in ("orders", "leaked")])
     desk.run_commands(["etcd-resize client revoke leaked"])
-    assert "The newest copy of a snapshot in another region or account is " in desk.run_commands(
+    assert "The newest copy of a snapshot in another region or account is 0" in desk.run_commands(
         ["etcd-resize status"]
     )
     assert_other_readers_are_denied(playground)
